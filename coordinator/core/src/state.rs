@@ -9,10 +9,11 @@
 //! (command lines, files, environments) is *cold*: written to the store as given and never looked
 //! at here. After a restart [`Cluster::load`] rebuilds memory from the other (*hot*) rows.
 //!
-//! Where to read next: [`Cluster::apply`] for the order of processing, `attempts` for the core
-//! (which node may run which task, and how an attempt's end is handled), `cursors` for
-//! multi-command operations, `index` for the indexes beside the records, `query` for the read-only
-//! queries, [`invariants`] for the conditions that always hold.
+//! Where to read next: `subjects` for the parts into which the state is divided, and
+//! [`Cluster::apply`] for the order of processing. The other modules hold the *rules*, which span
+//! subjects: `attempts` has the central ones (which node may run which task, and how an attempt's
+//! end is handled). `query` has the read-only queries, and [`invariants`] the conditions that
+//! always hold.
 
 pub mod accounts;
 mod applying;
@@ -24,7 +25,7 @@ mod cluster;
 pub mod cluster_version;
 pub mod collections;
 pub mod command;
-mod index;
+mod events;
 pub mod invariants;
 pub mod jobs;
 pub mod members;
@@ -38,48 +39,49 @@ pub mod records;
 pub mod remotes;
 pub mod reply;
 mod stored_formats;
+mod subjects;
 pub mod tasks;
 pub mod testing;
 mod url_history;
 
 pub use accounts::applications::{APPLICATIONS_MAX, PACKAGES_MAX};
-pub use applying::apply_context::{RECORDS_MAX, ROW_VERSION};
+pub use applying::apply_context::{LogStamp, RECORDS_MAX, ROW_VERSION};
 pub use applying::precondition::PreconditionFailure;
 pub use attempts::assign::{TASK_LIFETIME_MS, held_slots_max};
 pub use attempts::attempt_ends::INTERNAL_FAULTS_MAX;
 pub use attempts::gangs::INSTANCES_MAX;
-pub use attempts::rank_divisions::TaskPart;
 pub use attempts::{LatestRun, RunRecordKind};
-pub use backups::{BackupFault, BackupScheduleChange};
-pub use clock_correction::LEAP_MS;
-pub use cluster::{Cluster, DepartedNode, LoadError, LogStamp, StateEvent};
+pub use cluster::Cluster;
 pub use cluster_version::ClusterVersion;
 pub use command::{
     Action, AdmissionRequest, Command, IdempotencyKey, Precondition, ReplacementMode, TokenClaim,
 };
-pub use index::{Deadline, NodeCounts, NodeLoad, NodeRequirements};
+pub use events::{StateEvent, TaskEventKind, TaskKind, TaskLifecycleEvent};
 pub use jobs::JOBS_ACTIVE_MAX;
-pub use jobs::failures::FailureGroup;
 pub use jobs::retries::RETRIES_MAX;
-pub use jobs::run_times::TaskTimes;
-pub use jobs::search_index::{JobFilter, NOT_ENDED};
 pub use jobs::start_conditions::StartObstacle;
-pub use jobs::task_dependencies::Dependency;
-pub use jobs::unfit_hosts::StartFailure;
-pub use members::hook_faults::PrologFailure;
-pub use members::lease_length::{LEASE_RANGE_MS, LeaseTerms};
-pub use members::planned_drain::PlannedDrain;
 pub use persistence::spec_rows::read_task_spec;
+pub use persistence::stored_row::LoadError;
 pub use persistence::write_batch::WriteBatch;
 pub use pools::POOLS_MAX;
 pub use pools::blocked_workers::BlockedWorker;
 pub use pools::node_changes::NodeOrder;
-pub use pools::nodes::{DEPARTED_MAX, DispatchNode};
+pub use pools::nodes::DispatchNode;
 pub use records::*;
 pub use reply::{CommandOutcome, MembershipCode, Refusal, RefusalCode, Reply};
-pub use tasks::arrays::ARRAY_MAX;
+pub use subjects::clock::LEAP_MS;
+pub use subjects::hosts::drains::{PlannedDrain, PrologFailure};
+pub use subjects::jobs::failures::FailureGroup;
+pub use subjects::jobs::search_index::{JobFilter, NOT_ENDED};
+pub use subjects::jobs::unfit_hosts::StartFailure;
+pub use subjects::members::backups::{BackupFault, BackupScheduleChange};
+pub use subjects::members::lease::{LEASE_RANGE_MS, LeaseTerms};
+pub use subjects::pools::NodeCounts;
+pub use subjects::pools::indexed_node::{NodeLoad, NodeRequirements};
+pub use subjects::pools::nodes::{DEPARTED_MAX, DepartedNode};
+pub use subjects::tasks::gangs::TaskPart;
+pub use subjects::tasks::index_entry::TaskTimes;
 pub use tasks::stuck::{NeverStarts, WaitingGroup};
-pub use tasks::task_events::{TaskEventKind, TaskKind, TaskLifecycleEvent};
 
 #[cfg(test)]
 mod tests;

@@ -30,8 +30,8 @@ use self::preempt::UnplacedTasks;
 use self::prefetch::PrefetchedTasks;
 use super::input_index::InputIndex;
 use super::locality_rank::NodesByLocality;
+use crate::state::collections::task_set;
 use crate::state::query::ReadyPool;
-use crate::state::tasks::task_set;
 use crate::state::{Action, Cluster, DispatchNode, NodeRequirements, held_slots_max};
 use lote_types::model::{
     AccountId, AttemptRef, FillType, HostKey, JobKey, NodeKey, PoolKey, TaskKey, Timestamp,

@@ -9,18 +9,14 @@ pub mod audit;
 pub mod certificates;
 mod core_quota;
 pub mod credential_history;
+mod file_copies;
 
 use super::applying::apply_context::ApplyContext;
 use super::applying::stored_message::StoredMessage;
-use super::cluster::{Cluster, StateEvent};
-use super::command::KeyChange;
-use super::index::IndexedAccount;
-use super::persistence::keys;
+use super::cluster::Cluster;
 use super::records::AccountRecord;
 use super::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::AccountId;
-
-pub(crate) const KEYS_MAX: usize = 2;
 
 impl Cluster {
     pub(super) fn add_account(
@@ -29,17 +25,21 @@ impl Cluster {
         name: &str,
         keys: &[Vec<u8>],
     ) -> Reply {
-        if self.account_by_name(name).is_some() {
-            return Ok(CommandOutcome::Done);
+        if self.account_by_name(name).is_none() {
+            let id = self.counters.issue_account();
+            let record = AccountRecord { name: name.to_owned(), keys: keys.to_vec() };
+            self.accounts.add(context, id, record);
+            self.open_account(id);
         }
-
-        self.meta.last_account = self.meta.last_account.next();
-        let id = self.meta.last_account;
-        let record = AccountRecord { name: name.to_owned(), keys: keys.to_vec() };
-        context.put(keys::account(id), &record);
-        self.accounts.insert(id, IndexedAccount::new(record));
-        context.event(StateEvent::MembersChanged);
         Ok(CommandOutcome::Done)
+    }
+
+    /// Gives a new or loaded account its empty part in each subject that is indexed by account.
+    pub(super) fn open_account(&mut self, id: AccountId) {
+        self.pools.open_account(id);
+        self.jobs.open_account(id);
+        self.schedules.open_account(id);
+        self.usage.open_account(id);
     }
 
     /// Removes an empty account. The first account belongs to the operator and cannot be removed.
@@ -56,9 +56,9 @@ impl Cluster {
             return refuse(StoredMessage::OperatorAccount { name }.text(context.version));
         }
         let remaining = match self.accounts.get(&id) {
-            Some(account) if !account.pools.is_empty() => "pools",
-            Some(account) if !account.jobs.is_empty() => "jobs",
-            Some(account) if !account.schedules.is_empty() => "job schedules",
+            _ if self.pools.count_of(id) > 0 => "pools",
+            _ if self.job_count(id) > 0 => "jobs",
+            _ if self.schedules(id, None).next().is_some() => "job schedules",
             Some(account) if !account.applications.is_empty() => "applications",
             _ if self.blobs.list_containers(id, "", "", 1).items.is_empty()
                 && self
@@ -76,89 +76,16 @@ impl Cluster {
             return refuse(format!("`{name}` still has {remaining}; delete them first."));
         }
 
-        for number in self.access_tokens(id).map(|token| token.number).collect::<Vec<_>>() {
-            context.delete(keys::access_token(id, number));
-        }
-        for user in self.account_users(id) {
-            context.delete(keys::account_user(id, user));
-        }
-        self.remove_retention(context, id);
-        self.forget_own_account(context, id);
-        for thumbprint in self
-            .certificates(id)
-            .map(|certificate| certificate.thumbprint.clone())
-            .collect::<Vec<_>>()
-        {
-            context.delete(keys::certificate(id, &thumbprint));
-        }
-
-        if let Some(account) = self.accounts.get(&id) {
-            for (person, recent) in &account.recent_usage {
-                if recent.used() != Default::default() {
-                    context.delete(keys::recent_usage(id, person.as_deref()));
-                }
-            }
-            for person in account.overdue_starts.keys() {
-                context.delete(keys::overdue_start(id, person.as_deref()));
-            }
-            account.ledger.delete_rows(context, id);
-            for position in account.samples.all().keys() {
-                context.delete(keys::sample(id, *position));
-            }
-
-            if account.core_quota.is_some() {
-                context.delete(keys::core_quota(id));
-            }
-            if account.credential_history.is_some() {
-                context.delete(keys::credential_history(id));
-            }
-            if !account.removed_keys.is_empty() {
-                context.delete(keys::removed_keys(id));
-            }
-        }
-
-        context.delete(keys::account(id));
-        self.accounts.remove(&id);
+        self.pools.close_account(id);
+        self.jobs.close_account(id);
+        self.schedules.close_account(id);
+        self.accounts.remove(context, id, |context| self.usage.close_account(context, id));
         Ok(CommandOutcome::Done)
     }
 
     /// Returns the operator's account: the first account, which was created with the cluster.
     pub fn operator(&self) -> Option<AccountId> {
-        self.accounts.keys().next().copied()
-    }
-
-    pub(super) fn change_keys(&mut self, context: &mut ApplyContext, change: &KeyChange) -> Reply {
-        let id = context.account;
-        let refuse = |reason: String| {
-            Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(reason))
-        };
-
-        let record = &mut self.account_mut(id)?.record;
-        match change {
-            KeyChange::Add(key) if record.keys.contains(key) => return Ok(CommandOutcome::Done),
-            KeyChange::Add(_) if record.keys.len() >= KEYS_MAX => {
-                return refuse(StoredMessage::TooManyKeys.text(context.version));
-            }
-            KeyChange::Add(key) => record.keys.insert(0, key.clone()),
-            KeyChange::Remove(key) if !record.keys.contains(key) => {
-                return Ok(CommandOutcome::Done);
-            }
-            KeyChange::Remove(_) if record.keys.len() < KEYS_MAX => {
-                return refuse(StoredMessage::OnlyKey.text(context.version));
-            }
-            KeyChange::Remove(key) => record.keys.retain(|known| known != key),
-        }
-
-        context.put(keys::account(id), &*record);
-        match change {
-            KeyChange::Remove(key) => self.remember_removed_key(context, key),
-            KeyChange::Add(_) if self.version() >= super::ClusterVersion::V19 => {
-                let now = context.now;
-                self.change_credential_history(context, |history| history.key_added = Some(now));
-            }
-            KeyChange::Add(_) => {}
-        }
-        Ok(CommandOutcome::Done)
+        self.accounts.ids().next()
     }
 }
 
@@ -166,6 +93,8 @@ impl Cluster {
 mod tests {
     use super::*;
     use crate::state::Action;
+    use crate::state::command::KeyChange;
+    use crate::state::persistence::keys;
     use crate::state::testing::World;
 
     #[test]

@@ -165,8 +165,8 @@ impl From<&SubtaskRecord> for LatestRun {
 impl Cluster {
     /// The latest attempt of the task, subtask, or preparation or release task with this key.
     pub fn latest_run(&self, key: TaskKey) -> Option<LatestRun> {
-        let chore = || self.chores.get(&key).map(LatestRun::from);
-        let subtask = || self.subtasks.get(&key).map(LatestRun::from);
+        let chore = || self.tasks.chore(key).map(LatestRun::from);
+        let subtask = || self.tasks.subtask(key).map(LatestRun::from);
         let task = self.tasks.get(key).map(|task| {
             let slots = if self.is_storing(key) { 0 } else { task.slots };
             LatestRun { slots, ..LatestRun::from(task) }
@@ -189,7 +189,7 @@ impl Cluster {
     /// The runs that a node holds: its tasks, then its job preparation and release tasks, then its
     /// subtasks.
     pub fn attempts_on(&self, node: NodeKey) -> impl Iterator<Item = LatestRun> + use<'_> {
-        let keys = self.nodes.get(node).into_iter().flat_map(|node| {
+        let keys = self.pools.node(node).into_iter().flat_map(|node| {
             node.held.iter().chain(node.open_chores.iter().chain(&node.subtasks).copied())
         });
         keys.filter_map(|key| self.latest_run(key)).filter(|run| run.is_held)

@@ -3,85 +3,14 @@
 //! Only a scheduled backup can be late. A cluster that has no backups, or only those made by hand,
 //! is healthy.
 
-use super::applying::apply_context::ApplyContext;
 use super::cluster::Cluster;
-use super::members::refuse;
-use super::persistence::keys;
 use super::records::MemberRecord;
-use super::reply::{CommandOutcome, MembershipCode, Reply};
+use super::subjects::members::backups::BackupFault;
 use lote_types::model::Timestamp;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-
-/// A backup is late after this many periods without a success, so a slow run raises no alarm.
-const LATE_AFTER_PERIODS: u64 = 2;
-
-/// The backup schedules, by the peer id of their coordinator.
-pub(super) type BackupSchedules = BTreeMap<String, BackupSchedule>;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BackupSchedule {
-    period_ms: u64,
-    /// When the last run succeeded or, if none has, when the first one started.
-    counted_from: Timestamp,
-    /// Why the last finished run failed.
-    failure: Option<String>,
-}
-
-/// A change of one coordinator's backup schedule.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BackupScheduleChange {
-    Started { period_ms: u64 },
-    Succeeded,
-    Failed { reason: String },
-    Forget,
-}
-
-/// What is wrong with a scheduled backup.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BackupFault {
-    Failed { reason: String },
-    Late { without_success_ms: u64 },
-}
-
-impl BackupSchedule {
-    fn fault(&self, now: Timestamp) -> Option<BackupFault> {
-        if let Some(reason) = &self.failure {
-            return Some(BackupFault::Failed { reason: reason.clone() });
-        }
-
-        let without_success_ms = now.since_ms(self.counted_from);
-        let is_late = without_success_ms > self.period_ms.saturating_mul(LATE_AFTER_PERIODS);
-        is_late.then_some(BackupFault::Late { without_success_ms })
-    }
-
-    /// The schedule after `change`. A run that ends after its schedule was forgotten does not bring
-    /// the schedule back.
-    fn changed(
-        schedule: Option<BackupSchedule>,
-        change: &BackupScheduleChange,
-        now: Timestamp,
-    ) -> Option<BackupSchedule> {
-        match change {
-            BackupScheduleChange::Started { period_ms } => {
-                let period_ms = *period_ms;
-                let first = BackupSchedule { period_ms, counted_from: now, failure: None };
-                Some(BackupSchedule { period_ms, ..schedule.unwrap_or(first) })
-            }
-            BackupScheduleChange::Succeeded => {
-                Some(BackupSchedule { counted_from: now, failure: None, ..schedule? })
-            }
-            BackupScheduleChange::Failed { reason } => {
-                Some(BackupSchedule { failure: Some(reason.clone()), ..schedule? })
-            }
-            BackupScheduleChange::Forget => None,
-        }
-    }
-}
 
 impl Cluster {
     pub fn last_backup(&self) -> Option<Timestamp> {
-        self.last_backup
+        self.members.last_backup()
     }
 
     /// The coordinators whose scheduled backup has failed or is late.
@@ -93,44 +22,19 @@ impl Cluster {
         now: Timestamp,
     ) -> impl Iterator<Item = (&MemberRecord, BackupFault)> {
         self.staying().filter_map(move |coordinator| {
-            let fault = self.backup_schedules.get(&coordinator.peer)?.fault(now)?;
+            let fault = self.members.backup_fault(&coordinator.peer, now)?;
             Some((coordinator, fault))
         })
-    }
-
-    pub(super) fn record_backup(&mut self, context: &mut ApplyContext) -> Reply {
-        context.put(keys::last_backup(), self.last_backup.insert(context.now));
-        Ok(CommandOutcome::Done)
-    }
-
-    pub(super) fn change_backup_schedule(
-        &mut self,
-        context: &mut ApplyContext,
-        peer: &str,
-        change: &BackupScheduleChange,
-    ) -> Reply {
-        let members: Vec<String> = self.staying().map(|member| member.peer.clone()).collect();
-        if !members.iter().any(|member| member == peer) {
-            let detail = format!("no coordinator of this cluster has the peer id `{peer}`");
-            return Err(refuse(MembershipCode::MemberNotFound, detail));
-        }
-
-        let schedules = &mut self.backup_schedules;
-        schedules.retain(|peer, _| members.contains(peer));
-        let changed = BackupSchedule::changed(schedules.remove(peer), change, context.now);
-        schedules.extend(changed.map(|schedule| (peer.to_owned(), schedule)));
-
-        context.put(keys::backup_schedules(), schedules);
-        Ok(CommandOutcome::Done)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::BackupScheduleChange::{Failed, Forget, Started, Succeeded};
     use super::*;
     use crate::state::Action;
+    use crate::state::BackupScheduleChange::{Failed, Forget, Started, Succeeded};
     use crate::state::command::ReplacementMode;
+    use crate::state::subjects::members::backups::BackupScheduleChange;
     use crate::state::testing::{World, coordinator};
 
     const DAY_MS: u64 = 86_400_000;

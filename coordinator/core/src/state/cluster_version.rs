@@ -14,22 +14,21 @@
 
 mod specs;
 
-use super::accounts::access_tokens::AccessChange;
-use super::applying::apply_context::{ApplyContext, ROW_VERSION};
+use super::applying::apply_context::ApplyContext;
 use super::applying::stored_message::StoredMessage;
 use super::cluster::Cluster;
 use super::command::{Action, ScheduleOperation};
-use super::persistence::keys;
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
 use super::stored_formats::first_versions::first_version;
 use super::stored_formats::since;
+use super::subjects::accounts::access::AccessChange;
 use lote_types::build_name;
 use lote_types::model::Timestamp;
 use lote_types::protocol::build_report::BuildReport;
-use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::Hash;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -246,51 +245,6 @@ pub fn parse_build_text(text: &str) -> Option<(String, SupportedVersions)> {
 pub struct VersionSupportReport {
     pub peer: String,
     pub supported: SupportedVersions,
-}
-
-/// The stored cluster version and the time at which it was raised.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct VersionRow {
-    version: ClusterVersion,
-    raised: Timestamp,
-}
-
-/// The replicated upgrade state: the cluster version, and whether upgrades are on hold.
-#[derive(Debug, Clone, Default)]
-pub(super) struct UpgradeState {
-    row: Option<VersionRow>,
-    held_since: Option<Timestamp>,
-    /// The build name that an upgrade test recorded.
-    rehearsed: Option<String>,
-}
-
-/// Key prefix of the cluster version's row in the membership table.
-pub(super) const VERSION_ROW: u8 = 4;
-/// Key prefix of the row that puts upgrades on hold.
-pub(super) const HOLD_ROW: u8 = 5;
-/// Key prefix of the row that upgrade tests write.
-pub(super) const REHEARSAL_ROW: u8 = 255;
-
-impl UpgradeState {
-    /// Loads a stored row into memory. Returns false if the row does not belong to this module.
-    pub fn load(&mut self, key: &[u8], value: &[u8]) -> Result<bool, String> {
-        fn decode<T: serde::de::DeserializeOwned>(value: &[u8]) -> Result<T, String> {
-            codec::decode(ROW_VERSION, value, codec::LIMIT_DEFAULT)
-                .map_err(|error| error.to_string())
-        }
-
-        match key {
-            [VERSION_ROW] => self.row = Some(decode(value)?),
-            [HOLD_ROW] => self.held_since = Some(decode(value)?),
-            [REHEARSAL_ROW] => self.rehearsed = Some(decode(value)?),
-            _ => return Ok(false),
-        }
-        Ok(true)
-    }
-
-    fn recorded_version(&self) -> Option<ClusterVersion> {
-        self.row.map(|row| row.version)
-    }
 }
 
 impl Action {
@@ -526,22 +480,17 @@ impl Cluster {
 
     /// The recorded cluster version; `None` until the cluster has recorded one.
     pub fn recorded_version(&self) -> Option<ClusterVersion> {
-        self.upgrade.recorded_version()
+        self.members.recorded_version()
     }
 
     /// The time at which upgrades were put on hold; `None` if they are not on hold.
     pub fn version_held(&self) -> Option<Timestamp> {
-        self.upgrade.held_since
+        self.members.version_held_since()
     }
 
     /// The build name that an upgrade test recorded, if any.
     pub fn rehearsed(&self) -> Option<&str> {
-        self.upgrade.rehearsed.as_deref()
-    }
-
-    /// The amount by which one change increases an ETag.
-    pub(super) fn etag_step(&self) -> u64 {
-        if self.version() > NEWEST { 2 } else { 1 }
+        self.members.rehearsed()
     }
 }
 
@@ -573,7 +522,7 @@ impl Cluster {
             return Ok(CommandOutcome::Done);
         }
 
-        if let Some(since) = self.upgrade.held_since {
+        if let Some(since) = self.members.version_held_since() {
             let detail =
                 StoredMessage::UpgradeHeld { current: self.version(), since }.text(context.version);
             return Err(refuse(Code::VersionHeld, detail));
@@ -592,47 +541,20 @@ impl Cluster {
             }
         }
 
-        let was_counting = self.version() >= since::USAGE;
-        let row = VersionRow { version: to, raised: context.now };
-        self.upgrade.row = Some(row);
-
-        if !was_counting && to >= since::USAGE {
-            self.start_usage_tracking();
+        if self.version() < since::USAGE && to >= since::USAGE {
+            self.usage.start_tracking(context.now);
         }
         if to >= since::RESOURCE_CLAIMS {
-            self.begin_new_claims(context);
+            self.jobs.begin_new_claims(context, self.counters.last_job());
         }
         if to >= since::LENDING {
-            self.enable_lending(context);
+            self.jobs.begin_lending(context, self.counters.last_job());
         }
         if to >= since::LATE_REMOTE_RESULTS {
-            self.index_forget_deadlines();
+            self.hosts.index_forget_deadlines(to);
         }
 
-        context.put(keys::upgrade(VERSION_ROW), &row);
-        Ok(CommandOutcome::Done)
-    }
-
-    pub(super) fn hold_version(&mut self, context: &mut ApplyContext) -> Reply {
-        if self.upgrade.held_since.is_none() {
-            let now = context.now;
-            self.upgrade.held_since = Some(now);
-            context.put(keys::upgrade(HOLD_ROW), &now);
-        }
-        Ok(CommandOutcome::Done)
-    }
-
-    pub(super) fn release_version(&mut self, context: &mut ApplyContext) -> Reply {
-        if self.upgrade.held_since.take().is_some() {
-            context.delete(keys::upgrade(HOLD_ROW));
-        }
-        Ok(CommandOutcome::Done)
-    }
-
-    #[cfg(debug_assertions)]
-    pub(super) fn rehearse(&mut self, context: &mut ApplyContext, software: &str) -> Reply {
-        context.put(keys::upgrade(REHEARSAL_ROW), &software.to_owned());
-        self.upgrade.rehearsed = Some(software.to_owned());
+        self.members.record_version(context, to);
         Ok(CommandOutcome::Done)
     }
 }

@@ -29,9 +29,9 @@ mod terminated_jobs_start_nothing;
 mod time_never_runs_backwards;
 
 use super::cluster::Cluster;
-use super::index::{OccupancyPhase, TaskIndexEntry, VisibleTaskState};
 use super::records::{TaskPlace, TaskRecord};
 use super::reply::RecordVersion;
+use super::subjects::tasks::index_entry::{OccupancyPhase, TaskIndexEntry, VisibleTaskState};
 use lote_types::model::{Attempt, JobKey, JobState, NodeKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -68,7 +68,7 @@ struct TaskSummary {
 
 impl TaskSummary {
     fn new(cluster: &Cluster, task: &TaskRecord) -> TaskSummary {
-        let entry = cluster.index_entry(task);
+        let entry = cluster.tasks.index_entry(task);
         let TaskIndexEntry { visible_state, ready, has_started, held, retry_at, .. } = entry;
         TaskSummary {
             key: task.key,
@@ -232,7 +232,7 @@ impl InvariantChecker {
                 .coordinators()
                 .filter_map(|member| Some((member.peer.clone(), member.member?)))
                 .collect(),
-            last_member_number: cluster.membership.last_member,
+            last_member_number: cluster.members.last_number(),
             every_step: before.every_step,
         };
         std::mem::swap(previous_tasks, tasks);
@@ -248,9 +248,4 @@ fn advance_to<'a>(
 ) -> Option<&'a TaskSummary> {
     while previous_tasks.next_if(|previous_tasks| previous_tasks.key < key).is_some() {}
     previous_tasks.next_if(|previous_tasks| previous_tasks.key == key)
-}
-
-/// Fails with a message unless the condition holds.
-fn ensure(holds: bool, message: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(message()) }
 }

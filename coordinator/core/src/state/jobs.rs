@@ -12,7 +12,6 @@ mod eligible_time;
 mod failure_limit;
 pub(super) mod failures;
 pub(super) mod hosts_and_begin;
-pub(super) mod indexing;
 pub(super) mod job_dependencies;
 mod labels;
 mod managers;
@@ -26,22 +25,20 @@ pub(super) mod schedules;
 pub(super) mod search_index;
 pub(super) mod start_conditions;
 pub(super) mod task_dependencies;
-pub(super) mod task_name_index;
 pub(super) mod task_start_conditions;
 pub(super) mod timetable;
 pub(super) mod unfit_hosts;
 
 use super::applying::apply_context::ApplyContext;
-use super::applying::long_operations::{CursorOperation, CursorRecord};
 use super::applying::stored_message::StoredMessage;
-use super::cluster::{Cluster, StateEvent};
+use super::cluster::Cluster;
 use super::command::{CursorKey, Precondition};
-use super::index::IndexedJob;
-use super::people;
-use super::persistence::keys;
+use super::events::StateEvent;
 use super::persistence::spec_rows::JobRowChange;
-use super::records::JobRecord;
+use super::records::{JobRecord, check_not_ended, owner_of};
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use super::subjects::jobs::indexed_job::IndexedJob;
+use super::subjects::operations::cursors::{CursorOperation, CursorRecord};
 use crate::state::stored_formats::since;
 use lote_types::model::{
     AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId,
@@ -63,25 +60,7 @@ const REASON_WALL_CLOCK: &str = "MaxWallClockTimeExpiry";
 const REASON_ALL_COMPLETE: &str = "AllTasksComplete";
 const REASON_TASK_FAILED: &str = "TaskFailed";
 
-/// Returns the refusal that most operations get if the job is terminating, completed or being
-/// deleted.
-fn check_not_ended(state: JobState) -> Result<(), Refusal> {
-    match state {
-        JobState::Terminating => Err(RefusalCode::JobBeingTerminated.into()),
-        JobState::Completed => Err(RefusalCode::JobCompleted.into()),
-        JobState::Deleting => Err(RefusalCode::JobBeingDeleted.into()),
-        JobState::Active | JobState::Disabling | JobState::Disabled | JobState::Enabling => Ok(()),
-    }
-}
-
 impl JobRecord {
-    /// When the whole job is ended, whether its tasks run or wait; `None` if the job has no such
-    /// limit, or has ended.
-    pub fn deadline(&self) -> Option<Timestamp> {
-        let limit_ms = self.spec.constraints.max_wall_clock.as_limit_ms()?;
-        check_not_ended(self.state).is_ok().then(|| self.created.plus_ms(limit_ms))
-    }
-
     /// Returns the terminate reason to show to callers who may not read the job. The default reason
     /// replaces any user-written text.
     pub fn public_reason(&self) -> Option<String> {
@@ -130,11 +109,6 @@ impl JobRecord {
         }
     }
 
-    /// Refuses to add or reactivate tasks if the job is ending or has ended.
-    pub fn takes_tasks(&self) -> Result<(), Refusal> {
-        check_not_ended(self.state)
-    }
-
     /// Moves to another state. `previous_state` never records a transitional state.
     fn move_to(&mut self, state: JobState, now: Timestamp) {
         if self.state == state {
@@ -179,23 +153,22 @@ impl Cluster {
             ));
         }
 
-        let account = self.account_mut(context.account)?;
-        if let Some(existing) = account.jobs.get(&spec.id).copied() {
-            let deleting =
-                self.jobs.get(&existing).is_some_and(|job| job.record.state == JobState::Deleting);
+        self.accounts.find(context.account)?;
+        if let Some(existing) = self.job_by_id(context.account, &spec.id) {
+            let deleting = existing.state == JobState::Deleting;
             let code = if deleting { RefusalCode::JobBeingDeleted } else { RefusalCode::JobExists };
             return Err(code.into());
         }
 
-        let is_schedule_id =
-            ScheduleId::new(spec.id.as_str()).is_ok_and(|id| account.schedules.contains_key(&id));
+        let is_schedule_id = ScheduleId::new(spec.id.as_str())
+            .is_ok_and(|id| self.schedule_by_id(context.account, &id).is_some());
         if is_schedule_id {
             return Err(RefusalCode::JobScheduleWithSameIdExists.into());
         }
 
         self.check_open_jobs(
             context.account,
-            people::owner_of(spec).as_deref(),
+            owner_of(spec).as_deref(),
             new_jobs.len() as u64 + 1,
         )?;
         self.check_manager(context.account, spec)?;
@@ -225,8 +198,7 @@ impl Cluster {
         mut spec: JobSpec,
         schedule: Option<ScheduleKey>,
     ) -> (JobKey, RecordVersion) {
-        self.meta.last_job = self.meta.last_job.next();
-        let key = self.meta.last_job;
+        let key = self.counters.issue_job();
 
         let auto_pool = spec
             .auto_pool
@@ -236,18 +208,15 @@ impl Cluster {
         spec.pool = pool.unwrap_or(spec.pool);
 
         self.apply_default_memory(account, &mut spec);
-        self.allocate_element_numbers(context, &mut spec);
+        self.jobs.allocate_element_numbers(context, &mut spec);
         let has_failed = failure.is_some();
         let manager = spec.manager.clone().filter(|_| !has_failed);
         context.jobs.extend(spec.start.as_ref().map(|_| key));
 
         let version = self.next_version(context);
         let record = JobRecord::new(key, account, spec, version);
-        let mut job =
-            IndexedJob::new(JobRecord { scheduling_error: failure.map(Box::new), ..record });
-        job.store(context, JobRowChange::New);
-        // Cannot fail: the caller has checked that the account exists.
-        let _ = self.index_job(Box::new(job));
+        self.schedules.attach_job(&record);
+        self.jobs.add(context, JobRecord { scheduling_error: failure.map(Box::new), ..record });
 
         if let Some(manager) = manager {
             self.add_manager(context, key, *manager);
@@ -275,10 +244,7 @@ impl Cluster {
         change: impl FnOnce(&mut JobRecord),
     ) {
         let Some(previous_state) = self.job(key).map(|record| record.state) else { return };
-        self.change_indexed_job(key, |job| {
-            change(&mut job.record);
-            job.store(context, JobRowChange::Record);
-        });
+        self.jobs.change(context, key, JobRowChange::Record, change);
 
         if let Some(record) = self.job(key).filter(|record| record.state != previous_state) {
             // A schedule runs one job at a time, so this job's end may let the next one start.
@@ -294,13 +260,12 @@ impl Cluster {
 
     /// Looks up a job by id in the current command's account.
     pub(super) fn find_job(
-        &mut self,
+        &self,
         context: &ApplyContext,
         id: &JobId,
     ) -> Result<&IndexedJob, Refusal> {
-        let missing = || Refusal::new(RefusalCode::JobNotFound);
-        let key = self.account_mut(context.account)?.jobs.get(id).copied().ok_or_else(missing)?;
-        self.jobs.get(&key).map(Box::as_ref).ok_or_else(missing)
+        self.accounts.find(context.account)?;
+        self.jobs.named(context.account, id).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))
     }
 
     /// Returns the named job, if it is not ending or ended and the condition holds.
@@ -379,7 +344,7 @@ impl Cluster {
         self.set_awaited(context, key, Vec::new());
         let version = self.next_version(context);
         let now = context.now;
-        self.drop_cursor(context, CursorKey::Job(key));
+        self.operations.drop_cursor(context, CursorKey::Job(key));
         self.change_job(context, key, |record| {
             record.version = version;
             record.disable_tasks = None;
@@ -458,9 +423,9 @@ impl Cluster {
             record.move_to(JobState::Deleting, now);
         });
 
-        self.requeue_job(key);
+        self.jobs.requeue(key, &self.tasks);
         if force {
-            self.drop_cursor(context, CursorKey::Releases(key));
+            self.operations.drop_cursor(context, CursorKey::Releases(key));
             self.advance_cursor(
                 context,
                 CursorRecord {
@@ -531,7 +496,7 @@ impl Cluster {
         }
 
         let Some(job) = self.jobs.get(&key) else { return };
-        let has_cursor = self.cursors.contains_key(&CursorKey::Job(key));
+        let has_cursor = self.operations.is_unfinished(CursorKey::Job(key));
         let record = &job.record;
         match record.state {
             JobState::Active => {
@@ -540,7 +505,7 @@ impl Cluster {
                     && record.empty_grace_until.is_none()
                     && counts.active == 0
                     && counts.running == 0
-                    && !self.cursors.contains_key(&CursorKey::Array(key));
+                    && !self.operations.is_unfinished(CursorKey::Array(key));
                 if is_complete {
                     self.begin_terminate(context, key, REASON_ALL_COMPLETE, false);
                     return;
@@ -562,7 +527,7 @@ impl Cluster {
             JobState::Terminating if !has_cursor && job.has_no_attempts() => {
                 if self.has_unfinished_chores(job) {
                     // While the job's release tasks run, the job offers no tasks to the dispatcher.
-                    self.requeue_job(key);
+                    self.jobs.requeue(key, &self.tasks);
                     self.begin_releases(context, key);
                 } else {
                     self.complete_terminating(context, key);
@@ -590,7 +555,7 @@ impl Cluster {
             self.record_eligible_time(context, key);
         }
         self.record_ready_since(context, key);
-        self.requeue_job(key);
+        self.jobs.requeue(key, &self.tasks);
 
         let Some(job) = self.jobs.get(&key) else { return };
         if job.queued.is_some()
@@ -618,9 +583,7 @@ impl Cluster {
             record.move_to(JobState::Completed, now);
         });
 
-        if let Some(job) = self.jobs.get_mut(&key) {
-            job.shrink_indexes();
-        }
+        self.jobs.shrink_indexes(key);
 
         // The job does not wait for these release tasks, but they must still start before its auto
         // pool is deleted.
@@ -629,28 +592,27 @@ impl Cluster {
     }
 
     fn remove_job(&mut self, context: &mut ApplyContext, key: JobKey) {
-        self.drop_cursor(context, CursorKey::Job(key));
-        self.drop_cursor(context, CursorKey::Deliveries(key));
+        self.operations.drop_cursor(context, CursorKey::Job(key));
+        self.operations.drop_cursor(context, CursorKey::Deliveries(key));
         self.delete_job_auto_pool(context, key);
-        self.drop_cursor(context, CursorKey::Gates(key));
-        self.drop_cursor(context, CursorKey::Loans(key));
+        self.operations.drop_cursor(context, CursorKey::Gates(key));
+        self.operations.drop_cursor(context, CursorKey::Loans(key));
 
         self.set_awaited(context, key, Vec::new());
-        self.unindex_follower(key);
-        self.unindex_retry(context, key);
-        self.cluster_holds.remove(&key);
-        self.change_unfit_hosts(context, key, |unfit| *unfit = Default::default());
 
-        let Some(job) = self.unindex_job(key) else { return };
-        let record = &job.record;
-        context.schedules.extend(self.schedule_of(record.account, &record.id));
+        let had_unfit_hosts = self.jobs.unfit_hosts(key).is_some();
+        let Some(record) = self.jobs.remove(context, key) else { return };
+        self.schedules.detach_job(&record);
 
-        job.delete_rows(context);
-        job.delete_ready_since(context);
-        self.remove_eligible_time(context, record);
-        if !job.usage.is_nothing() {
-            context.delete(keys::job_usage(record.account, key));
+        // The outcome of the original job no longer includes this retry.
+        if let Some(original) = record.spec.retry_of {
+            self.notify_followers(context, key);
+            self.notify_followers(context, original);
         }
+        if had_unfit_hosts {
+            context.dispatch.extend(self.pools.key_of(record.account, &record.spec.pool));
+        }
+        context.schedules.extend(self.schedule_of(record.account, &record.id));
 
         context.event(StateEvent::JobChanged(key));
     }

@@ -5,3 +5,6 @@ pub mod keys;
 pub(super) mod load;
 pub(super) mod spec_rows;
 pub(super) mod write_batch;
+
+pub(super) mod digest_writer;
+pub(super) mod stored_row;

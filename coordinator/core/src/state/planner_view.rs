@@ -3,15 +3,16 @@
 
 use super::attempts::prepare_release::PreparationStatus;
 use super::cluster::Cluster;
-use super::index::{IndexedJob, IndexedNode, NodeRequirements};
-use super::people::run_time_estimates::{RunTimeEstimate, RunTimeRank};
-use super::people::{HeldAmounts, HeldResources, Person};
+use super::people::run_time_estimates::RunTimeEstimate;
 use super::pools::resource_claims::ClaimSize;
-use super::pools::resources::TakenResources;
 use super::query::{ReadyPool, WaitReason};
-use super::queue::SlotsAndNodes;
-use super::records::{NodeRecord, TaskPlace, TaskRecord};
+use super::records::{NodeRecord, Person, TaskPlace, TaskRecord};
 use super::remotes::WorkerEnd;
+use super::subjects::jobs::indexed_job::{IndexedJob, RunTimeRank};
+use super::subjects::jobs::queue::SlotsAndNodes;
+use super::subjects::pools::indexed_node::{IndexedNode, NodeRequirements};
+use super::subjects::usage::amounts::{HeldAmounts, HeldResources};
+use super::subjects::usage::claims::TakenResources;
 use lote_types::model::{
     AccountId, HostKey, JobKey, NodeKey, Ranks, Resources, TaskKey, Timestamp,
 };
@@ -131,7 +132,7 @@ impl Cluster {
     /// The pools with waiting tasks that claim machine resources. In a per-machine pool every task
     /// claims resources; in other pools only tasks with a resource request do.
     pub fn planned_pools(&self) -> impl Iterator<Item = ReadyPool<'_>> {
-        self.accounts.keys().flat_map(|account| self.account_planned_pools(*account))
+        self.accounts.ids().flat_map(|account| self.account_planned_pools(account))
     }
 
     pub(super) fn account_planned_pools(
@@ -139,17 +140,13 @@ impl Cluster {
         account: AccountId,
     ) -> impl Iterator<Item = ReadyPool<'_>> {
         let names =
-            self.accounts.get(&account).into_iter().flat_map(|account| account.queues.keys());
+            self.jobs.of_account(account).into_iter().flat_map(|account| account.queues.keys());
         let pools = names.filter_map(move |name| self.pool_by_id(account, name));
         pools.map(|pool| ReadyPool { cluster: self, pool }).filter(ReadyPool::is_planned)
     }
 }
 
 impl TaskRecord {
-    pub fn time_limit_ms(&self) -> Option<u64> {
-        self.constraints.max_wall_clock.as_limit_ms()
-    }
-
     /// Whether the node has been asked to end the task's processes. Meaningful only while the task
     /// holds resources.
     pub fn is_leaving_node(&self) -> bool {
@@ -191,7 +188,7 @@ impl<'a> ReadyPool<'a> {
         let cluster = self.cluster;
         let nodes = self
             .nodes()
-            .filter_map(|key| cluster.nodes.get(key))
+            .filter_map(|key| cluster.pools.node(key))
             .filter(|node| cluster.accepts_tasks(node));
         nodes.map(|node| cluster.planned_node(node))
     }
@@ -203,7 +200,7 @@ impl<'a> ReadyPool<'a> {
     /// Whether the task could run on the node if its machine were empty.
     pub fn suits(&self, task: &WaitingTask, node: &PlannedNode) -> bool {
         let is_allowed = || {
-            let Some(node_state) = self.cluster.nodes.get(node.record.key) else { return false };
+            let Some(node_state) = self.cluster.pools.node(node.record.key) else { return false };
             if self.cluster.instances(task.record.key).is_some() {
                 self.cluster.suits_gangs(task.job, node_state)
             } else {
@@ -221,7 +218,7 @@ impl<'a> ReadyPool<'a> {
 
     /// The resources that the task would count against its owner, with `node` as its first node.
     pub fn task_work(&self, task: &WaitingTask, node: NodeKey) -> HeldAmounts {
-        let Some(node) = self.cluster.nodes.get(node) else { return HeldAmounts::default() };
+        let Some(node) = self.cluster.pools.node(node) else { return HeldAmounts::default() };
         self.cluster
             .amounts_on_node(task.job, node, task.needs.slots(node.record.slots))
             .times(task.machines.into())
@@ -271,7 +268,7 @@ impl<'a> ReadyPool<'a> {
     /// The resources that the task would count against its owner with these numbers of ranks on
     /// these nodes.
     pub(crate) fn parts_work(&self, task: &WaitingTask, parts: &[(NodeKey, u32)]) -> HeldAmounts {
-        let Some(first) = parts.first().and_then(|(node, _)| self.cluster.nodes.get(*node)) else {
+        let Some(first) = parts.first().and_then(|(node, _)| self.cluster.pools.node(*node)) else {
             return HeldAmounts::default();
         };
         let Some((ranks, request)) = task.ranks.zip(task.job.request()) else {
@@ -340,7 +337,7 @@ impl<'a> ReadyPool<'a> {
 impl Cluster {
     /// Identifies a host's machine by the first host on that machine.
     pub(crate) fn machine_key(&self, host: HostKey) -> HostKey {
-        self.resource_accounting.hosts_of_machine(host).next().unwrap_or(host)
+        self.hosts.hosts_of_machine(host).next().unwrap_or(host)
     }
 
     fn planned_node<'a>(&'a self, node: &'a IndexedNode) -> PlannedNode<'a> {
@@ -348,8 +345,8 @@ impl Cluster {
         PlannedNode {
             record: &node.record,
             machine: self.machine_key(host),
-            has: self.resource_accounting.total_resources(host),
-            taken: self.resource_accounting.taken_on(host, &TakenResources::default()),
+            has: self.hosts.total_resources(host),
+            taken: self.usage.taken_on(&self.hosts, host, &TakenResources::default()),
             held_slots: node.load.slots(),
             is_empty: Cluster::is_node_empty(node),
             drains_at: self.planned_drain(host).map(|drain| drain.at),

@@ -15,17 +15,17 @@ pub(super) mod resources;
 mod rules;
 mod start_packages;
 
-use self::autoscale::AutoscaleState;
 use super::applying::apply_context::ApplyContext;
-use super::applying::long_operations::CursorOperation;
 use super::applying::stored_message::StoredMessage;
-use super::cluster::{Cluster, LoadError, StateEvent};
+use super::cluster::Cluster;
 use super::cluster_version::ClusterVersion;
 use super::command::Precondition;
-use super::index::IndexedPool;
 use super::persistence::spec_rows::PoolRowChange;
 use super::records::PoolRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use super::subjects::operations::cursors::CursorOperation;
+use super::subjects::pools::IndexedPool;
+use super::subjects::pools::scaling::AutoscaleState;
 use crate::autoscale::Targets;
 use crate::state::stored_formats::since;
 use lote_types::model::{
@@ -66,24 +66,21 @@ impl Cluster {
         mut spec: PoolSpec,
     ) -> Reply {
         self.check_packages(owner, &spec.packages)?;
-        let account = self.account_mut(owner)?;
-        if let Some(existing) = account.pools.get(&spec.id).copied() {
-            let is_deleting = self
-                .pools
-                .get(&existing)
-                .is_some_and(|pool| pool.record.state == PoolState::Deleting);
+        self.accounts.find(owner)?;
+        if let Some(existing) = self.pools.named(owner, &spec.id) {
+            let is_deleting = existing.record.state == PoolState::Deleting;
             let code =
                 if is_deleting { RefusalCode::PoolBeingDeleted } else { RefusalCode::PoolExists };
             return Err(code.into());
         }
-        if account.pools.len() >= POOLS_MAX {
+        if self.pools.count_of(owner) >= POOLS_MAX {
             return Err(RefusalCode::PoolQuotaReached.into());
         }
 
-        self.meta.last_pool = self.meta.last_pool.next();
+        let key = self.counters.issue_pool();
         let version = self.next_version(context);
         if spec.follows_machines {
-            spec.target_dedicated = self.target_node_count(self.meta.last_pool);
+            spec.target_dedicated = self.target_node_count(key);
             if self.version() >= since::OUTLIVING_OUTAGES {
                 spec.rules.if_cut_off.get_or_insert(IfCutOff::Run);
             }
@@ -94,7 +91,7 @@ impl Cluster {
         let scaling = AutoscaleState::new(spec.auto_scale.take(), version);
         let is_steady = spec.target_dedicated == 0 && spec.target_low_priority == 0;
         let record = PoolRecord {
-            key: self.meta.last_pool,
+            key,
             account: owner,
             id: spec.id.clone(),
             spec: Arc::new(spec),
@@ -109,42 +106,21 @@ impl Cluster {
             next_node_number: 1,
         };
 
-        let key = record.key;
-        let mut pool = IndexedPool { scaling, ..IndexedPool::new(record) };
-        pool.store(context, PoolRowChange::New);
-        // Cannot fail: the account was found above.
-        let _ = self.index_pool(pool);
-
-        context.event(StateEvent::PoolAdded(key));
+        self.pools.add(context, record, scaling);
         context.dispatch.insert(key);
         Ok(CommandOutcome::Record(version))
-    }
-
-    /// Adds a pool to the in-memory state and to its account's indexes.
-    pub(super) fn index_pool(&mut self, pool: IndexedPool) -> Result<(), LoadError> {
-        let record = &pool.record;
-        let account = self.accounts.get_mut(&record.account);
-        let account = account.ok_or_else(|| {
-            LoadError::Inconsistent(format!("pool {} has no account", record.key))
-        })?;
-
-        account.pools.insert(record.id.clone(), record.key);
-        account.pools_in_order.insert(record.key);
-        self.pools.insert(record.key, pool);
-        Ok(())
     }
 
     /// Looks up a pool in the command's account for an update. Refuses if the pool is being deleted
     /// or the precondition fails.
     pub(super) fn pool_to_change(
-        &mut self,
+        &self,
         context: &ApplyContext,
         id: &PoolId,
         condition: &Precondition,
-    ) -> Result<&mut IndexedPool, Refusal> {
-        let missing = || Refusal::new(RefusalCode::PoolNotFound);
-        let key = self.account_mut(context.account)?.pools.get(id).copied().ok_or_else(missing)?;
-        let pool = self.pools.get_mut(&key).ok_or_else(missing)?;
+    ) -> Result<&IndexedPool, Refusal> {
+        self.accounts.find(context.account)?;
+        let pool = self.pools.named(context.account, id).ok_or(RefusalCode::PoolNotFound)?;
 
         condition.check(pool.record.version)?;
         if pool.record.state == PoolState::Deleting {
@@ -165,7 +141,6 @@ impl Cluster {
             .iter()
             .try_for_each(|packages| self.check_packages(context.account, packages))?;
 
-        let version = self.peek_version(context);
         let supports_images = self.version() >= since::POOL_IMAGE_CHANGES;
         let pool = self.pool_to_change(context, id, condition)?;
         let is_empty = pool.nodes.is_empty() && pool.record.allocation == AllocationState::Steady;
@@ -181,12 +156,13 @@ impl Cluster {
         if spec.has_identity() != pool.record.spec.has_identity() {
             spec.identity_opens_containers = new_identity_opens_containers(&spec, context.version);
         }
-        pool.record.spec = Arc::new(spec);
-        pool.record.version = version;
-
-        pool.store(context, PoolRowChange::Spec { has_packages: patch.packages.is_some() });
-        context.event(StateEvent::PoolChanged(pool.record.key));
-        self.meta.last_etag = version.etag;
+        let key = pool.record.key;
+        let version = self.next_version(context);
+        let rows = PoolRowChange::Spec { has_packages: patch.packages.is_some() };
+        self.pools.change(context, key, rows, |pool| {
+            pool.spec = Arc::new(spec);
+            pool.version = version;
+        });
         Ok(CommandOutcome::Record(version))
     }
 
@@ -212,26 +188,27 @@ impl Cluster {
         condition: &Precondition,
         ResizeRequest { dedicated, low_priority, timeout, option }: ResizeRequest,
     ) -> Reply {
-        let version = self.peek_version(context);
         let pool = self.pool_to_change(context, id, condition)?;
         if pool.record.spec.follows_machines {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
                 .because(StoredMessage::PoolFollowsMachines.text(context.version)));
         }
 
-        let record = &mut pool.record;
+        let record = &pool.record;
         if record.allocation != AllocationState::Steady {
             return Err(RefusalCode::PoolBeingResized.into());
         }
 
         let dedicated = dedicated.unwrap_or(record.spec.target_dedicated);
         let low_priority = low_priority.unwrap_or(record.spec.target_low_priority);
-        record.spec_mut().resize_timeout = timeout;
-        record.begin_resize(version, Targets { dedicated, low_priority }, option);
-        self.meta.last_etag = version.etag;
+        let key = record.key;
 
-        let key = self.store_pool(context, id);
-        context.pools.extend(key);
+        let version = self.next_version(context);
+        self.pools.change(context, key, PoolRowChange::Status, |pool| {
+            pool.spec_mut().resize_timeout = timeout;
+            pool.begin_resize(version, Targets { dedicated, low_priority }, option);
+        });
+        context.pools.insert(key);
         Ok(CommandOutcome::Record(version))
     }
 
@@ -288,19 +265,19 @@ impl Cluster {
         id: &PoolId,
         condition: &Precondition,
     ) -> Reply {
-        let version = self.peek_version(context);
-        let record = &mut self.pool_to_change(context, id, condition)?.record;
+        let record = &self.pool_to_change(context, id, condition)?.record;
         match record.allocation {
             AllocationState::Steady => Err(RefusalCode::OperationInvalidForCurrentState.into()),
             AllocationState::Stopping => Ok(CommandOutcome::Record(record.version)),
             AllocationState::Resizing => {
-                record.allocation = AllocationState::Stopping;
-                record.allocation_changed = context.now;
-                record.version = version;
                 let key = record.key;
+                let version = self.next_version(context);
+                self.pools.change(context, key, PoolRowChange::Status, |pool| {
+                    pool.allocation = AllocationState::Stopping;
+                    pool.allocation_changed = version.modified;
+                    pool.version = version;
+                });
 
-                self.meta.last_etag = version.etag;
-                self.store_pool(context, id);
                 self.start_pool_cursor(context, key, CursorOperation::PoolKeepNodes);
                 Ok(CommandOutcome::Record(version))
             }
@@ -331,17 +308,12 @@ impl Cluster {
     }
 
     fn start_deleting_pool(&mut self, context: &mut ApplyContext, key: PoolKey) -> RecordVersion {
-        let version = self.peek_version(context);
-        let Some(pool) = self.pools.get_mut(&key) else { return version };
-
-        let record = &mut pool.record;
-        record.state = PoolState::Deleting;
-        record.state_changed = context.now;
-        record.begin_resize(version, Targets::default(), DeallocationOption::Requeue);
-
-        pool.store(context, PoolRowChange::Status);
-        context.event(StateEvent::PoolChanged(key));
-        self.meta.last_etag = version.etag;
+        let version = self.next_version(context);
+        self.pools.change(context, key, PoolRowChange::Status, |pool| {
+            pool.state = PoolState::Deleting;
+            pool.state_changed = version.modified;
+            pool.begin_resize(version, Targets::default(), DeallocationOption::Requeue);
+        });
         self.review_delayed_removals(context);
         self.start_pool_cursor(context, key, CursorOperation::PoolDelete);
         version
@@ -368,12 +340,12 @@ impl Cluster {
     }
 
     fn make_steady(&mut self, context: &mut ApplyContext, key: PoolKey, errors: Vec<ResizeError>) {
-        let Some(pool) = self.pools.get_mut(&key) else { return };
-        pool.record.allocation = AllocationState::Steady;
-        pool.record.allocation_changed = context.now;
-        pool.record.resize_errors = errors;
-        pool.store(context, PoolRowChange::Status);
-        context.event(StateEvent::PoolChanged(key));
+        let now = context.now;
+        self.pools.change(context, key, PoolRowChange::Status, |pool| {
+            pool.allocation = AllocationState::Steady;
+            pool.allocation_changed = now;
+            pool.resize_errors = errors;
+        });
     }
 
     /// Ends a resize that has reached its targets, and removes a deleted pool that has no nodes
@@ -398,36 +370,8 @@ impl Cluster {
     }
 
     fn remove_pool(&mut self, context: &mut ApplyContext, key: PoolKey) {
-        self.drop_cursor(context, super::command::CursorKey::Pool(key));
-        let Some(pool) = self.pools.remove(&key) else { return };
-        let record = &pool.record;
-
-        if let Some(account) = self.accounts.get_mut(&record.account) {
-            account.pools.remove(&record.id);
-            account.pools_in_order.remove(&key);
-        }
-
-        pool.delete_rows(context);
-        pool.scaling.delete_rows(context, record.account, key);
-        context.dispatch.remove(&key);
-        context.event(StateEvent::PoolRemoved(key));
-    }
-
-    pub(super) fn store_pool(
-        &mut self,
-        context: &mut ApplyContext,
-        id: &PoolId,
-    ) -> Option<PoolKey> {
-        let key = *self.accounts.get(&context.account)?.pools.get(id)?;
-        self.pools.get_mut(&key)?.store(context, PoolRowChange::Status);
-        context.event(StateEvent::PoolChanged(key));
-        Some(key)
-    }
-
-    /// Returns the next version without allocating it, so a refused command uses none. To allocate
-    /// it, store its etag in `meta.last_etag`.
-    pub(super) fn peek_version(&self, context: &ApplyContext) -> super::reply::RecordVersion {
-        super::reply::RecordVersion { etag: self.meta.last_etag + 1, modified: context.now }
+        self.operations.drop_cursor(context, super::command::CursorKey::Pool(key));
+        self.pools.remove(context, key);
     }
 }
 

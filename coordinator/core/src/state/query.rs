@@ -7,15 +7,19 @@
 mod why_unplaced;
 
 use super::attempts::prepare_release::PreparationStatus;
-use super::cluster::{Cluster, DepartedNode};
+use super::cluster::Cluster;
+use super::collections::task_set::TaskBitSet;
 use super::command::CursorKey;
-use super::index::{Deadline, IndexedJob, NodeCounts, NodeLoad, NodeRequirements, OfferedTasks};
-use super::jobs::task_dependencies::Dependency;
 use super::records::{
-    AccountRecord, HostRecord, HostState, JobRecord, NodeRecord, PoolRecord, ScheduleRecord,
-    TaskPlace, TaskRecord,
+    AccountRecord, Deadline, Deadlines, Dependency, HostRecord, HostState, JobRecord, NodeRecord,
+    PoolRecord, ScheduleRecord, TaskPlace, TaskRecord,
 };
-use super::tasks::task_set::TaskBitSet;
+use super::subjects::jobs::indexed_job::{IndexedJob, OfferedTasks};
+use super::subjects::jobs::queue::PoolQueue;
+pub use super::subjects::jobs::queue::ReadyJob;
+use super::subjects::pools::NodeCounts;
+use super::subjects::pools::indexed_node::{NodeLoad, NodeRequirements};
+use super::subjects::pools::nodes::DepartedNode;
 pub use super::tasks::wait_reason::WaitReason;
 use lote_types::model::{
     AccountId, HostKey, JobId, JobKey, JobState, NodeError, NodeKey, NodeState, PoolId, PoolKey,
@@ -35,12 +39,12 @@ fn range_after<K>(position: Option<K>) -> (Bound<K>, Bound<K>) {
 impl Cluster {
     /// The state machine's clock: the latest time of any applied command.
     pub fn clock(&self) -> Timestamp {
-        self.meta.clock
+        self.clock.now()
     }
 
     /// The number of replies cached for idempotent retries.
     pub(crate) fn answers_remembered(&self) -> usize {
-        self.reply_cache.len()
+        self.operations.reply_count()
     }
 
     pub fn account(&self, id: AccountId) -> Option<&AccountRecord> {
@@ -48,13 +52,11 @@ impl Cluster {
     }
 
     pub fn account_by_name(&self, name: &str) -> Option<(AccountId, &AccountRecord)> {
-        let (id, account) =
-            self.accounts.iter().find(|(_, account)| account.record.name == name)?;
-        Some((*id, &account.record))
+        self.accounts.records().find(|(_, account)| account.name == name)
     }
 
     pub fn accounts(&self) -> impl Iterator<Item = (AccountId, &AccountRecord)> {
-        self.accounts.iter().map(|(id, account)| (*id, &account.record))
+        self.accounts.records()
     }
 
     pub fn pool(&self, key: PoolKey) -> Option<&PoolRecord> {
@@ -63,7 +65,7 @@ impl Cluster {
 
     /// Finds a pool by id, ignoring case.
     pub fn pool_by_id(&self, account: AccountId, id: &PoolId) -> Option<&PoolRecord> {
-        self.pool(*self.accounts.get(&account)?.pools.get(id)?)
+        self.pools.named(account, id).map(|pool| &pool.record)
     }
 
     /// Pools of an account in the order of creation.
@@ -72,11 +74,7 @@ impl Cluster {
         account: AccountId,
         position: Option<PoolKey>,
     ) -> impl Iterator<Item = &PoolRecord> + use<'_> {
-        let keys = self
-            .accounts
-            .get(&account)
-            .map(|account| account.pools_in_order.range(range_after(position)));
-        keys.into_iter().flatten().filter_map(|key| self.pool(*key))
+        self.pools.of_account(account, position).map(|pool| &pool.record)
     }
 
     /// Pools of all accounts.
@@ -122,7 +120,7 @@ impl Cluster {
     }
 
     pub fn node(&self, key: NodeKey) -> Option<&NodeRecord> {
-        self.nodes.get(key).map(|node| &node.record)
+        self.pools.node(key).map(|node| &node.record)
     }
 
     pub fn node_by_id(&self, pool: PoolKey, id: &str) -> Option<&NodeRecord> {
@@ -142,35 +140,33 @@ impl Cluster {
 
     /// Nodes of all pools.
     pub fn all_nodes(&self) -> impl Iterator<Item = &NodeRecord> {
-        self.nodes.values().map(|node| &node.record)
+        self.pools.nodes().map(|node| &node.record)
     }
 
     /// The name of a removed node, while it is remembered.
     pub fn departed_node(&self, key: NodeKey) -> Option<&DepartedNode> {
-        self.departed_nodes.get(&key)
+        self.pools.departed_node(key)
     }
 
     /// Finds a removed node by its id.
     pub fn departed_node_key(&self, pool: &PoolId, id: &str) -> Option<NodeKey> {
         let found =
-            self.departed_nodes.iter().rfind(|(_, node)| node.id == id && node.pool == *pool);
-        found.map(|(key, _)| *key)
+            self.pools.departed_nodes().rfind(|(_, node)| node.id == id && node.pool == *pool);
+        found.map(|(key, _)| key)
     }
 
     /// The host of a node, also of a removed node whose host has been forgotten.
     pub fn host_of_node(&self, key: NodeKey) -> Option<&HostRecord> {
-        let host =
-            self.node(key).map(|node| &node.host).or_else(|| self.departed_hosts.get(&key))?;
-        self.host(*host).or_else(|| self.forgotten_hosts.get(host))
+        self.hosts.last_record(self.pools.host_of_node(key)?)
     }
 
     pub fn node_load(&self, key: NodeKey) -> NodeLoad {
-        self.nodes.get(key).map(|node| node.load).unwrap_or_default()
+        self.pools.node(key).map(|node| node.load).unwrap_or_default()
     }
 
     /// Whether a job manager task is assigned to the node.
     pub(crate) fn has_manager(&self, key: NodeKey) -> bool {
-        let held = self.nodes.get(key).into_iter().flat_map(|node| node.held.iter());
+        let held = self.pools.node(key).into_iter().flat_map(|node| node.held.iter());
         let mut jobs =
             held.filter_map(|task| Some((task, self.jobs.get(&self.tasks.get(task)?.job)?)));
         jobs.any(|(task, job)| job.manager.is_some_and(|manager| manager.task == task))
@@ -178,7 +174,7 @@ impl Cluster {
 
     /// Whether new tasks may be given to a node.
     pub fn node_accepts(&self, key: NodeKey) -> bool {
-        self.nodes.get(key).is_some_and(|node| self.accepts_tasks(node))
+        self.pools.node(key).is_some_and(|node| self.accepts_tasks(node))
     }
 
     pub fn host(&self, key: HostKey) -> Option<&HostRecord> {
@@ -186,12 +182,12 @@ impl Cluster {
     }
 
     pub fn host_by_peer(&self, peer: &str) -> Option<&HostRecord> {
-        self.host(*self.peers.get(peer)?)
+        self.host(self.hosts.key_of(peer)?)
     }
 
     /// Hosts in the order of joining, starting after `host`.
     pub fn hosts_after(&self, host: HostKey) -> impl Iterator<Item = &HostRecord> {
-        self.hosts.range((Bound::Excluded(host), Bound::Unbounded)).map(|(_, host)| &host.record)
+        self.hosts.after(host).map(|host| &host.record)
     }
 
     /// Every host that has ever joined, except the temporary hosts that have ended.
@@ -224,7 +220,7 @@ impl Cluster {
 
     /// Finds a job by id, ignoring case.
     pub fn job_by_id(&self, account: AccountId, id: &JobId) -> Option<&JobRecord> {
-        self.job(*self.accounts.get(&account)?.jobs.get(id)?)
+        self.jobs.named(account, id).map(|job| &job.record)
     }
 
     /// Lists an account's jobs in id order, starting after `position`.
@@ -234,15 +230,15 @@ impl Cluster {
         position: Option<&'a JobId>,
     ) -> impl Iterator<Item = &'a JobRecord> {
         let keys = self
-            .accounts
-            .get(&account)
+            .jobs
+            .of_account(account)
             .map(|account| account.jobs.range::<JobId, _>(range_after(position)));
         keys.into_iter().flatten().filter_map(|(_, key)| self.job(*key))
     }
 
     /// How many jobs an account has.
     pub fn job_count(&self, account: AccountId) -> usize {
-        self.accounts.get(&account).map_or(0, |account| account.jobs.len())
+        self.jobs.of_account(account).map_or(0, |account| account.jobs.len())
     }
 
     /// Lists an account's completed jobs if `completed`, otherwise its unfinished jobs. Newest
@@ -254,8 +250,10 @@ impl Cluster {
         before: Option<JobKey>,
     ) -> impl Iterator<Item = &JobRecord> {
         let until = (Bound::Unbounded, before.map_or(Bound::Unbounded, Bound::Excluded));
-        let jobs =
-            self.accounts.get(&account).map(|account| &account.jobs_by_end[usize::from(completed)]);
+        let jobs = self
+            .jobs
+            .of_account(account)
+            .map(|account| &account.jobs_by_end[usize::from(completed)]);
         jobs.into_iter()
             .flat_map(move |jobs| jobs.range(until).rev())
             .filter_map(|key| self.job(*key))
@@ -263,12 +261,12 @@ impl Cluster {
 
     /// Jobs of all accounts that are not completed.
     pub fn open_jobs(&self) -> impl Iterator<Item = &JobRecord> {
-        self.accounts.keys().flat_map(|account| self.newest_jobs(*account, false, None))
+        self.accounts.ids().flat_map(|account| self.newest_jobs(account, false, None))
     }
 
     /// Jobs of all accounts, oldest first, starting after `job`.
     pub fn jobs_after(&self, job: JobKey) -> impl Iterator<Item = &JobRecord> {
-        self.jobs.range((Bound::Excluded(job), Bound::Unbounded)).map(|(_, job)| &job.record)
+        self.jobs.range((Bound::Excluded(job), Bound::Unbounded)).map(|job| &job.record)
     }
 
     /// Jobs of all accounts.
@@ -282,7 +280,7 @@ impl Cluster {
 
     /// Finds a schedule by id, ignoring case.
     pub fn schedule_by_id(&self, account: AccountId, id: &ScheduleId) -> Option<ScheduleKey> {
-        self.accounts.get(&account)?.schedules.get(id).copied()
+        self.schedules.key_of(account, id)
     }
 
     /// Lists an account's schedules in id order, starting after `position`.
@@ -291,11 +289,7 @@ impl Cluster {
         account: AccountId,
         position: Option<&'a ScheduleId>,
     ) -> impl Iterator<Item = &'a ScheduleRecord> {
-        let keys = self
-            .accounts
-            .get(&account)
-            .map(|account| account.schedules.range::<ScheduleId, _>(range_after(position)));
-        keys.into_iter().flatten().filter_map(|(_, key)| self.schedule(*key))
+        self.schedules.of_account(account, position)
     }
 
     /// Lists the jobs that a schedule created, oldest first, starting after `position`.
@@ -398,13 +392,13 @@ impl Cluster {
 
     /// Whether queries have decompressed enough ended tasks that [`Cluster::tidy`] should run.
     pub fn is_untidy(&self) -> bool {
-        self.tasks.has_many_opened_groups()
+        self.tasks.is_untidy()
     }
 
     /// Compresses again the ended tasks that queries have decompressed. The replicated state does
     /// not change.
     pub fn tidy(&mut self) {
-        self.tasks.tidy(self.meta.last_task);
+        self.tasks.tidy(self.counters.last_task());
     }
 
     /// The number of tasks in all jobs.
@@ -505,16 +499,21 @@ impl Cluster {
     /// The unfinished operations that span several log entries (cursors). Each needs a `Continue`
     /// command.
     pub fn cursors(&self) -> impl Iterator<Item = CursorKey> {
-        self.cursors.keys().copied()
+        self.operations.unfinished()
     }
 
     pub fn has_cursor(&self, key: CursorKey) -> bool {
-        self.cursors.contains_key(&key)
+        self.operations.is_unfinished(key)
     }
 
     /// All deadlines, soonest first.
     pub fn deadlines(&self) -> impl Iterator<Item = (Timestamp, Deadline)> {
-        self.deadlines.iter().copied()
+        Deadlines::merge([
+            self.hosts.deadlines(),
+            self.tasks.deadlines(),
+            self.jobs.deadlines(),
+            self.schedules.deadlines(),
+        ])
     }
 
     /// The dispatcher's view of the work that may start in a pool.
@@ -522,18 +521,6 @@ impl Cluster {
         let pool = &self.pools.get(&pool)?.record;
         Some(ReadyPool { cluster: self, pool })
     }
-}
-
-/// A job with tasks that are ready to start, with the values that the dispatcher sorts by.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReadyJob {
-    pub job: JobKey,
-    pub priority: i16,
-    /// The slots that the job's assigned and running tasks use.
-    pub used_slots: u64,
-    /// Value of the cluster-wide assignment counter when the job last got a task assigned; smaller
-    /// means longer ago.
-    pub turn: u64,
 }
 
 /// The dispatcher's view of its pool.
@@ -544,8 +531,8 @@ pub struct ReadyPool<'a> {
 }
 
 impl<'a> ReadyPool<'a> {
-    pub(super) fn queue(&self) -> Option<&'a super::queue::PoolQueue> {
-        self.cluster.accounts.get(&self.pool.account)?.queues.get(&self.pool.id)
+    pub(super) fn queue(&self) -> Option<&'a PoolQueue> {
+        self.cluster.jobs.of_account(self.pool.account)?.queues.get(&self.pool.id)
     }
 
     /// Whether the pool has no job with a task that can start.
@@ -590,7 +577,7 @@ impl<'a> ReadyPool<'a> {
 
     /// Whether the node could run a multi-node task of the job if the node were empty.
     pub(crate) fn suits_gangs(&self, job: JobKey, node: NodeKey) -> bool {
-        let job_and_node = self.cluster.jobs.get(&job).zip(self.cluster.nodes.get(node));
+        let job_and_node = self.cluster.jobs.get(&job).zip(self.cluster.pools.node(node));
         job_and_node.is_some_and(|(job, node)| self.cluster.suits_gangs(job, node))
     }
 
@@ -604,7 +591,7 @@ impl<'a> ReadyPool<'a> {
 
     fn readiness(&self, job: JobKey, node: NodeKey) -> Option<PreparationStatus> {
         let job = self.cluster.jobs.get(&job)?;
-        let node = self.cluster.nodes.get(node)?;
+        let node = self.cluster.pools.node(node)?;
         Some(self.cluster.preparation_status(job, node))
     }
 

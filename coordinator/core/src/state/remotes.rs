@@ -18,23 +18,19 @@ mod visibility;
 pub use self::demand::DemandGroup;
 pub use self::obstacles::RemoteObstacle;
 pub use self::placement::WorkerEnd;
-pub use super::members::temporary_hosts::TemporaryHost;
 
 use super::applying::apply_context::ApplyContext;
 use super::cluster::Cluster;
-use super::members::refuse;
-use super::persistence::keys;
 use super::records::{HostRecord, HostState, TokenRecord};
 use super::reply::{CommandOutcome, MembershipCode, Refusal, RefusalCode, Reply};
+pub use super::subjects::hosts::temporary::TemporaryHost;
+use super::subjects::members::refuse;
+use super::subjects::members::remotes::RemoteRecord;
 use lote_types::model::{
-    AllocationId, HostCapacity, HostKey, Machine, MemberRole, REMOTES_MAX, RemoteName, Resources,
-    Timestamp, TokenId,
+    AllocationId, HostKey, MemberRole, REMOTES_MAX, RemoteName, Resources, Timestamp, TokenId,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
 
-/// How many of a remote's allocations are remembered as having run a task.
-const USED_ALLOCATIONS_MAX: usize = 1_024;
 /// How long a remote's new member may take to connect before it can be dropped.
 const FIRST_CONNECTION_MS: u64 = 3_600_000;
 
@@ -54,37 +50,6 @@ pub enum RemoteChange {
     AllocationEnded(AllocationId),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RemoteRecord {
-    pub token: TokenId,
-    pub added: Timestamp,
-    /// The time limit of each allocation; `None` if there is none, or it is not known yet.
-    pub time_limit_ms: Option<u64>,
-    newest_worker: Option<WorkerSize>,
-    /// The latest allocations that have started a task, oldest first. They outlast their workers,
-    /// because an allocation's end may be noticed minutes later.
-    used_allocations: VecDeque<AllocationId>,
-}
-
-/// What a worker offered when it joined. The remote's next workers are expected to offer the same.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct WorkerSize {
-    has: Resources,
-    gpu_type: Option<String>,
-}
-
-impl RemoteRecord {
-    /// The resources of one worker; `None` until a worker has joined.
-    pub fn size(&self) -> Option<Resources> {
-        self.newest_worker.as_ref().map(|worker| worker.has)
-    }
-
-    /// The latest allocations that have started a task.
-    pub fn used_allocations(&self) -> impl Iterator<Item = &AllocationId> {
-        self.used_allocations.iter()
-    }
-}
-
 /// A worker of a remote, with its load.
 #[derive(Debug, Clone, Copy)]
 pub struct RemoteWorker<'a> {
@@ -99,27 +64,19 @@ pub struct RemoteWorker<'a> {
     pub ends_at: Option<Timestamp>,
 }
 
-/// The cluster's remotes, and the members that belong to them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Remotes {
-    pub records: BTreeMap<RemoteName, RemoteRecord>,
-    /// The remote of each member that has joined with a remote's token, by peer id.
-    pub members: BTreeMap<String, RemoteName>,
-}
-
 /// Queries about remotes and their workers.
 impl Cluster {
     pub fn remotes(&self) -> impl Iterator<Item = (&RemoteName, &RemoteRecord)> {
-        self.remotes.records.iter()
+        self.members.remotes()
     }
 
     pub fn remote(&self, name: &RemoteName) -> Option<&RemoteRecord> {
-        self.remotes.records.get(name)
+        self.members.remote(name)
     }
 
     /// The remote to which a member belongs.
     pub fn remote_of_peer(&self, peer: &str) -> Option<&RemoteName> {
-        self.remotes.members.get(peer)
+        self.members.remote_of(peer)
     }
 
     /// The remote to which a host belongs, even if the host is no longer a member.
@@ -173,11 +130,9 @@ impl Cluster {
             }
             RemoteChange::Remove => self.remove_remote(context, name),
             RemoteChange::SetTimeLimit(limit_ms) => {
-                self.update_remote(context, name, |remote| remote.time_limit_ms = *limit_ms);
+                self.members.set_remote_time_limit(context, name, *limit_ms);
             }
-            RemoteChange::ForgetSize => {
-                self.update_remote(context, name, |remote| remote.newest_worker = None);
-            }
+            RemoteChange::ForgetSize => self.members.forget_worker_size(context, name),
             RemoteChange::AllocationEnded(allocation) => {
                 let ended: Vec<HostKey> = self
                     .remote_workers(name)
@@ -204,7 +159,7 @@ impl Cluster {
         if earlier_token == Some(token) {
             return Ok(());
         }
-        if earlier_token.is_none() && self.remotes.records.len() >= REMOTES_MAX {
+        if earlier_token.is_none() && self.members.remotes().len() >= REMOTES_MAX {
             let detail = format!(
                 "the cluster already has the maximum of {REMOTES_MAX} remotes; remove one first"
             );
@@ -222,47 +177,17 @@ impl Cluster {
             note: format!("remote {name}"),
         };
         self.add_token(context, record)?;
-        if let Some(earlier_token) = earlier_token {
-            self.delete_token(context, earlier_token);
-        }
-
-        let remote = self.remotes.records.entry(name.clone()).or_insert(RemoteRecord {
-            token,
-            added: context.now,
-            time_limit_ms: None,
-            newest_worker: None,
-            used_allocations: VecDeque::new(),
-        });
-        remote.token = token;
-        context.put(keys::remote(name), &*remote);
+        self.members.store_remote(context, name, token);
         Ok(())
     }
 
     fn remove_remote(&mut self, context: &mut ApplyContext, name: &RemoteName) {
-        let Some(remote) = self.remotes.records.remove(name) else { return };
-        context.delete(keys::remote(name));
-        self.delete_token(context, remote.token);
+        self.members.remove_remote(context, name);
 
-        let peers: Vec<String> = self.peers_of_remote(name).cloned().collect();
+        let peers: Vec<String> = self.members.peers_of_remote(name).cloned().collect();
         for peer in peers {
             self.drop_member(context, &peer);
         }
-    }
-
-    fn update_remote(
-        &mut self,
-        context: &mut ApplyContext,
-        name: &RemoteName,
-        change: impl FnOnce(&mut RemoteRecord),
-    ) {
-        let Some(remote) = self.remotes.records.get_mut(name) else { return };
-        change(remote);
-        context.put(keys::remote(name), &*remote);
-    }
-
-    fn peers_of_remote(&self, name: &RemoteName) -> impl Iterator<Item = &String> {
-        let members = self.remotes.members.iter();
-        members.filter(move |(_, remote)| *remote == name).map(|(peer, _)| peer)
     }
 
     /// Refuses a token that would move an existing member into a remote, or out of it.
@@ -295,31 +220,12 @@ impl Cluster {
                 && self.member(peer).is_some_and(|member| is_old(member.admitted))
         };
         let abandoned: Vec<String> =
-            self.peers_of_remote(&name).filter(has_never_connected).cloned().collect();
+            self.members.peers_of_remote(&name).filter(has_never_connected).cloned().collect();
         for other in abandoned {
             self.drop_member(context, &other);
         }
 
-        context.put(keys::remote_member(peer), &name);
-        self.remotes.members.insert(peer.to_owned(), name);
-    }
-
-    pub(super) fn forget_remote_member(&mut self, context: &mut ApplyContext, peer: &str) {
-        if self.remotes.members.remove(peer).is_some() {
-            context.delete(keys::remote_member(peer));
-        }
-    }
-
-    /// Records the size of a remote's new worker.
-    pub(super) fn record_worker_size(
-        &mut self,
-        context: &mut ApplyContext,
-        name: &RemoteName,
-        capacity: &HostCapacity,
-    ) {
-        let Some(machine) = Machine::of(capacity) else { return };
-        let size = WorkerSize { has: machine.has, gpu_type: capacity.gpu_type().map(Into::into) };
-        self.update_remote(context, name, |remote| remote.newest_worker = Some(size));
+        self.members.assign_to_remote(context, peer, name);
     }
 
     /// Records that the host's allocation, if it has one, has started a task.
@@ -330,12 +236,6 @@ impl Cluster {
             return;
         };
 
-        self.update_remote(context, &name, |remote| {
-            remote.used_allocations.retain(|used| *used != allocation);
-            remote.used_allocations.push_back(allocation);
-            if remote.used_allocations.len() > USED_ALLOCATIONS_MAX {
-                remote.used_allocations.pop_front();
-            }
-        });
+        self.members.record_allocation_use(context, &name, allocation);
     }
 }

@@ -3,27 +3,26 @@
 
 pub(super) mod arrays;
 pub(super) mod directory_cleanup;
-mod packed_ended_tasks;
+mod indexing;
 pub(super) mod stuck;
 pub(super) mod task_events;
-pub(super) mod task_records;
-pub mod task_set;
 pub(super) mod wait_reason;
 pub mod warm_tasks;
 
-use self::arrays::StoredTaskRows;
 use super::applying::apply_context::ApplyContext;
 use super::applying::stored_message::StoredMessage;
 use super::attempts::exit_conditions::FinalEnd;
-use super::cluster::{Cluster, StateEvent};
+use super::cluster::Cluster;
 use super::cluster_version::ClusterVersion;
-use super::command::{Precondition, TaskAdd};
-use super::index::IndexedJob;
-use super::jobs::run_times::TaskTimes;
-use super::people::usage_ledger::TaskRunTimes;
+use super::command::{CursorKey, Precondition, TaskAdd};
+use super::events::StateEvent;
 use super::persistence::keys;
 use super::records::{AwaitedEnd, GangRecord, JobRecord, TaskPlace, TaskRecord};
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use super::subjects::jobs::arrays::StoredTaskRows;
+use super::subjects::jobs::indexed_job::IndexedJob;
+use super::subjects::tasks::TaskRunTimes;
+use super::subjects::tasks::index_entry::TaskTimes;
 use lote_types::model::{
     ExitOptions, JobId, JobKey, JobState, NodeKey, RestartCause, Span, TaskConstraints,
     TaskDependencyRules, TaskFailureAction, TaskId, TaskKey, TaskResult,
@@ -102,14 +101,10 @@ impl Cluster {
         let now = context.now;
         let constraints = self.new_constraints(job_key, task);
 
-        let job =
-            self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
-        let account = job.record.account;
+        let account = self.job(job_key).ok_or(RefusalCode::JobNotFound)?.account;
 
-        self.meta.last_task = self.meta.last_task.next();
-        let key = self.meta.last_task;
-        job.tasks.insert(&task.spec.id, key);
-        job.record_manager(&task.spec.id, key, now);
+        let key = self.counters.issue_task();
+        self.jobs.add_task_name(job_key, &task.spec.id, key, now);
         if let Some(settings) = &task.spec.multi_instance {
             self.add_gang(
                 context,
@@ -118,7 +113,7 @@ impl Cluster {
         }
 
         let version = self.next_version(context);
-        let place = self.register_task_ties(context, job_key, key, &task.ties);
+        let place = self.jobs.register_task_ties(context, job_key, key, &task.ties);
         let record = TaskRecord {
             place,
             slots: task.slots.max(1),
@@ -127,11 +122,8 @@ impl Cluster {
             ..TaskRecord::new(key, account, job_key, task.spec.id.clone(), version)
         };
 
-        context.put(keys::task(account, key), &record);
-        context.put_task_spec(account, key, &task.spec);
-
-        self.update_task_indexes(key, job_key, None, Some(self.index_entry(&record)));
-        self.tasks.insert(key, record);
+        let entry = self.tasks.add(context, record, &task.spec);
+        self.update_task_indexes(key, job_key, None, Some(entry));
         self.update_superseded(context, job_key, &task.spec.id);
         context.jobs.insert(job_key);
         Ok(version)
@@ -214,7 +206,7 @@ impl Cluster {
             if new_constraints.max_wall_clock != old_constraints.max_wall_clock {
                 // A multi-node task's wall clock started with its coordination command, so subtract
                 // the time already used.
-                let started = started.filter(|_| self.gangs.contains_key(&key));
+                let started = started.filter(|_| self.tasks.is_gang(key));
                 let used_ms = started.map_or(0, |started| context.now.since_ms(started));
                 let wall_clock_ms =
                     max_wall_clock.as_limit_ms().map(|ms| ms.saturating_sub(used_ms));
@@ -293,14 +285,14 @@ impl Cluster {
         let took_ms = TaskTimes::for_task(task).took_ms;
         self.record_past_time(context, key, took_ms);
         self.record_failed_attempt(context, key);
-        self.remove_from_failure_group(context, context.account, job, key);
+        self.jobs.remove_from_failure_group(context, context.account, job, key);
         self.uncount_failure(context, key);
-        self.forget_warm_facts(context, context.account, key);
+        self.tasks.forget_warm_facts(context, context.account, key);
 
         let version = self.next_version(context);
         let now = context.now;
         // A task that was terminated while waiting for dependencies waits for them again.
-        let place = self.state_from_dependencies(context, job, key);
+        let place = self.jobs.state_from_dependencies(context, job, key);
         self.change_task(context, key, |task| {
             task.version = version;
             task.move_to(place, now);
@@ -338,7 +330,7 @@ impl Cluster {
 
         if is_completed {
             let outcome = self.reactivate_task(context, job, task, condition)?;
-            self.count_restart(context, key, RestartCause::Requeued);
+            self.tasks.count_restart(context, key, RestartCause::Requeued);
             let now = context.now;
             self.change_task(context, key, |task| {
                 task.requeue_count = task.requeue_count.saturating_add(1);
@@ -367,10 +359,9 @@ impl Cluster {
 
     /// Removes a task; its node kills the task's processes and wipes its directory.
     pub(super) fn remove_task(&mut self, context: &mut ApplyContext, key: TaskKey) {
-        let Some(task) = self.tasks.remove(key) else { return };
+        let Some((task, entry)) = self.tasks.remove(key) else { return };
         let held_by = task.held_by();
         self.on_manager_removed(context, &task);
-        let entry = self.index_entry(&task);
         self.record_task_usage(context, TaskRunTimes::from_task(&task, task.started), &entry, None);
         self.update_task_indexes(key, task.job, Some(entry), None);
 
@@ -382,27 +373,31 @@ impl Cluster {
             });
         }
 
-        if let Some(job) = self.jobs.get_mut(&task.job) {
-            job.tasks.remove(&task.id);
-            job.superseded.tasks.remove(key);
-            if let Some(node) = task.last_node.filter(|node| self.nodes.contains_key(node)) {
-                let directory = TaskDirectory {
-                    job_id: job.record.id.as_str().to_owned(),
-                    task_id: task.id.as_str().to_owned(),
-                    task: key,
-                };
-                context.event(StateEvent::Clean { node, directory });
-            }
+        self.jobs.remove_task_name(&task);
+        if let Some(job) = self.job(task.job)
+            && let Some(node) = task.last_node.filter(|node| self.pools.has_node(node))
+        {
+            let directory = TaskDirectory {
+                job_id: job.id.as_str().to_owned(),
+                task_id: task.id.as_str().to_owned(),
+                task: key,
+            };
+            context.event(StateEvent::Clean { node, directory });
         }
 
         self.update_superseded(context, task.job, &task.id);
         self.notify_of_task_removal(context, task.job, &task.id);
-        let rows = self.leave_array(context, &task);
-        self.remove_task_ties(context, task.job, task.account, key, rows == StoredTaskRows::All);
+        let is_array_growing = self.operations.is_unfinished(CursorKey::Array(task.job));
+        let rows = self.jobs.leave_array(context, &task, is_array_growing);
+        self.jobs.remove_task_ties(
+            context,
+            task.job,
+            task.account,
+            key,
+            rows == StoredTaskRows::All,
+        );
         self.forget_gang(context, &task);
-        self.forget_idle(context, task.account, key);
-        self.forget_storing(context, task.account, key);
-        self.forget_warm_facts(context, task.account, key);
+        self.tasks.forget_latest_attempt(context, &task);
 
         if rows != StoredTaskRows::None {
             context.delete(keys::task(task.account, key));
@@ -412,12 +407,9 @@ impl Cluster {
         }
 
         self.delete_past_attempts(context, &task);
-        self.remove_past_time(context, &task);
-        self.forget_restarts(context, task.account, key);
-        self.forget_usage(context, task.account, key, task.attempt.0);
-        self.forget_container(context, task.account, key);
-        self.forget_raised_memory(context, task.account, key);
-        self.remove_from_failure_group(context, task.account, task.job, key);
+        self.jobs.remove_past_time(context, &task);
+        self.tasks.forget_past_attempts(context, &task);
+        self.jobs.remove_from_failure_group(context, task.account, task.job, key);
 
         let node_to_recheck = match task.place {
             TaskPlace::Preparing { node, .. } | TaskPlace::Coordinating { node, .. } => Some(node),

@@ -227,12 +227,12 @@ impl World {
 
     pub fn account(&mut self, name: &str) -> AccountId {
         self.ok(Action::AccountAdd { name: name.to_owned(), keys: vec![name.into()] });
-        self.cluster.meta.last_account
+        self.cluster.account_by_name(name).expect("the account was added").0
     }
 
     /// Replaces the only key of the first account.
     pub fn rotate_key(&mut self, new: &[u8]) {
-        let old = self.cluster.accounts[&ACCOUNT].record.keys[0].clone();
+        let old = self.cluster.account(ACCOUNT).expect("the account exists").keys[0].clone();
         self.ok(Action::AccountKeys { change: KeyChange::Add(new.to_vec()) });
         self.ok(Action::AccountKeys { change: KeyChange::Remove(old) });
     }

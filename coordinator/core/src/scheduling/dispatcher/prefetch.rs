@@ -8,8 +8,8 @@
 use super::rebalance::{REBALANCE_MS, has_waited};
 use super::{DispatchDecision, Dispatcher, IN_FLIGHT_MAX, TasksByNode, excess_slots};
 use crate::scheduling::order::{QueueOrder, TurnOutcome};
+use crate::state::collections::task_set;
 use crate::state::query::ReadyPool;
-use crate::state::tasks::task_set;
 use crate::state::{Cluster, held_slots_max};
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;

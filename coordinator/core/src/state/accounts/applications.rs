@@ -6,9 +6,8 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
-use crate::state::cluster::{Cluster, LoadError};
+use crate::state::cluster::Cluster;
 use crate::state::command::PackageChange;
-use crate::state::persistence::keys;
 use crate::state::records::{ApplicationRecord, PackageRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AccountId, ApplicationId, PackageReference, PackageVersion};
@@ -65,20 +64,20 @@ impl Cluster {
     }
 
     fn find_application(
-        &mut self,
+        &self,
         context: &ApplyContext,
         id: &ApplicationId,
     ) -> Result<&ApplicationRecord, Refusal> {
         let missing = || Refusal::new(RefusalCode::ApplicationNotFound);
-        self.account_mut(context.account)?.applications.get(id).ok_or_else(missing)
+        self.accounts.find(context.account)?.applications.get(id).ok_or_else(missing)
     }
 
     fn existing_or_new_application(
-        &mut self,
+        &self,
         context: &ApplyContext,
         id: &ApplicationId,
     ) -> Result<ApplicationRecord, Refusal> {
-        let account = self.account_mut(context.account)?;
+        let account = self.accounts.find(context.account)?;
         match account.applications.get(id) {
             Some(record) => Ok(record.clone()),
             None if account.applications.len() >= APPLICATIONS_MAX => {
@@ -162,8 +161,7 @@ impl Cluster {
                 .because(format!("`{id}` still has packages; delete them first")));
         }
 
-        context.delete(keys::application(context.account, id));
-        self.account_mut(context.account)?.applications.remove(id);
+        self.accounts.remove_application(context, id);
         Ok(CommandOutcome::Done)
     }
 
@@ -174,21 +172,8 @@ impl Cluster {
     ) -> CommandOutcome {
         record.version = self.next_version(context);
         let version = record.version;
-        context.put(keys::application(record.account, &record.id), &record);
-        // Cannot fail: the account was found above.
-        let _ = self.index_application(record);
+        self.accounts.store_application(context, record);
         CommandOutcome::Record(version)
-    }
-
-    pub(in crate::state) fn index_application(
-        &mut self,
-        record: ApplicationRecord,
-    ) -> Result<(), LoadError> {
-        let missing =
-            || LoadError::Inconsistent(format!("application `{}` has no account", record.id));
-        let account = self.accounts.get_mut(&record.account).ok_or_else(missing)?;
-        account.applications.insert(record.id.clone(), record);
-        Ok(())
     }
 
     /// Refuses package references that are unknown, duplicated or too many.

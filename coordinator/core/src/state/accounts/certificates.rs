@@ -5,40 +5,11 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::persistence::keys;
-use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
-use lote_types::model::{AccountId, Timestamp};
-use serde::{Deserialize, Serialize};
-
-/// Maximum number of certificates per account.
-pub const CERTIFICATES_MAX: usize = 1_000;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Certificate {
-    /// The certificate's SHA-1, as 40 lower-case hexadecimal digits.
-    pub thumbprint: String,
-    /// The certificate in DER; empty if it came with its private key.
-    pub public_data: Vec<u8>,
-    pub added: Timestamp,
-    /// The time at which a deletion failed because pools still referred to the certificate.
-    pub deletion_failed: Option<Timestamp>,
-}
-
-/// A change to a certificate. Add new variants only at the end.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CertificateChange {
-    Add {
-        thumbprint: String,
-        public_data: Vec<u8>,
-    },
-    Delete {
-        thumbprint: String,
-    },
-    /// Cancels a failed deletion, so that the certificate stays.
-    Keep {
-        thumbprint: String,
-    },
-}
+use crate::state::reply::Reply;
+pub use crate::state::subjects::accounts::certificates::{
+    CERTIFICATES_MAX, Certificate, CertificateChange,
+};
+use lote_types::model::AccountId;
 
 impl Cluster {
     pub(in crate::state) fn change_certificates(
@@ -46,49 +17,9 @@ impl Cluster {
         context: &mut ApplyContext,
         change: &CertificateChange,
     ) -> Reply {
-        let account = context.account;
-        let now = context.now;
-        let (CertificateChange::Add { thumbprint, .. }
-        | CertificateChange::Delete { thumbprint }
-        | CertificateChange::Keep { thumbprint }) = change;
-
-        let is_referenced = self.pools_with_certificate(account, thumbprint).next().is_some();
-        let certificates = &mut self.account_mut(account)?.certificates;
-        let existing = certificates.get(thumbprint).cloned();
-
-        let changed = match (change, existing) {
-            (CertificateChange::Add { .. }, Some(_)) => {
-                return Err(RefusalCode::CertificateExists.into());
-            }
-            (CertificateChange::Add { .. }, None) if certificates.len() >= CERTIFICATES_MAX => {
-                return Err(RefusalCode::OperationInvalidForCurrentState.into());
-            }
-            (CertificateChange::Add { thumbprint, public_data }, None) => Certificate {
-                thumbprint: thumbprint.clone(),
-                public_data: public_data.clone(),
-                added: now,
-                deletion_failed: None,
-            },
-            (_, None) => return Err(RefusalCode::CertificateNotFound.into()),
-            (CertificateChange::Delete { .. }, Some(existing)) if is_referenced => {
-                Certificate { deletion_failed: Some(now), ..existing }
-            }
-            (CertificateChange::Delete { .. }, Some(_)) => {
-                certificates.remove(thumbprint);
-                context.delete(keys::certificate(account, thumbprint));
-                return Ok(CommandOutcome::Done);
-            }
-            (CertificateChange::Keep { .. }, Some(Certificate { deletion_failed: None, .. })) => {
-                return Err(RefusalCode::CertificateStateActive.into());
-            }
-            (CertificateChange::Keep { .. }, Some(existing)) => {
-                Certificate { deletion_failed: None, ..existing }
-            }
-        };
-
-        context.put(keys::certificate(account, thumbprint), &changed);
-        certificates.insert(thumbprint.clone(), changed);
-        Ok(CommandOutcome::Done)
+        let is_referenced =
+            self.pools_with_certificate(context.account, change.thumbprint()).next().is_some();
+        self.accounts.change_certificate(context, change, is_referenced)
     }
 
     /// Returns an account's certificates, ordered by thumbprint.
@@ -115,8 +46,9 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::command::{Action, Precondition};
+    use crate::state::reply::RefusalCode;
     use crate::state::testing::{ACCOUNT, World, code, pool_id, pool_spec};
-    use crate::state::{Action, Precondition};
 
     #[test]
     fn one_that_a_pool_names_stays() {

@@ -3,10 +3,7 @@
 //! Tasks can reserve more cores than their nodes have. The quota does not forbid that, but such
 //! tasks go after those of other accounts.
 
-use crate::state::applying::apply_context::ApplyContext;
-use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::persistence::keys;
-use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::cluster::Cluster;
 use lote_types::model::AccountId;
 
 impl Cluster {
@@ -19,8 +16,8 @@ impl Cluster {
     /// counts as its part of its node.
     pub fn reserved_cores(&self, account: AccountId) -> u64 {
         let users = self
-            .accounts
-            .get(&account)
+            .usage
+            .of_account(account)
             .into_iter()
             .flat_map(|account| account.recent_usage.values());
         users.map(|usage| usage.running.amount.millicores).sum::<u64>().div_ceil(1_000)
@@ -30,24 +27,7 @@ impl Cluster {
     /// account is unlimited.
     pub(crate) fn unreserved_quota_millicores(&self, account: AccountId) -> Option<u64> {
         let quota = u64::from(self.core_quota(account)?) * 1_000;
-        let users = self.accounts.get(&account)?.recent_usage.values();
+        let users = self.usage.of_account(account)?.recent_usage.values();
         Some(quota.saturating_sub(users.map(|usage| usage.held.work.amount.millicores).sum()))
-    }
-
-    pub(in crate::state) fn set_core_quota(
-        &mut self,
-        context: &mut ApplyContext,
-        cores: Option<u32>,
-    ) -> Reply {
-        let account = context.account;
-        self.account_mut(account)?.core_quota = cores;
-        match cores {
-            Some(cores) => context.put(keys::core_quota(account), &cores),
-            None => context.delete(keys::core_quota(account)),
-        }
-
-        // The allocator must look again, as it does when the hosts' capacity changes.
-        context.event(StateEvent::HostsChanged);
-        Ok(CommandOutcome::Done)
     }
 }

@@ -2,12 +2,12 @@
 //! change, and which ones to recheck.
 
 use super::stored_message::StoredMessage;
-use crate::state::cluster::StateEvent;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::collections::dirty_set::DirtySet;
-use crate::state::people::usage_ledger::Day;
+use crate::state::events::StateEvent;
 use crate::state::persistence::keys::RowKey;
 use crate::state::persistence::write_batch::WriteBatch;
+use crate::state::records::Day;
 use crate::state::reply::{Refusal, RefusalCode};
 use lote_types::model::{
     AccountId, ExitJobAction, JobKey, NodeKey, PoolKey, ScheduleKey, TaskKey, Timestamp,
@@ -127,4 +127,12 @@ impl<'a> ApplyContext<'a> {
         self.budget = self.budget.saturating_sub(1);
         has_budget
     }
+}
+
+/// A command's position in the log, and its time by the leader's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogStamp {
+    /// Index of the Raft entry; several commands share one.
+    pub index: u64,
+    pub now: Timestamp,
 }

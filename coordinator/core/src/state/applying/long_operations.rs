@@ -9,105 +9,20 @@
 
 use super::apply_context::ApplyContext;
 use crate::state::attempts::exit_conditions::FinalEnd;
-use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster::Cluster;
+use crate::state::collections::task_set::TaskBitSet;
 use crate::state::command::CursorKey;
-use crate::state::persistence::keys;
 use crate::state::records::AwaitedEnd;
 use crate::state::reply::{CommandOutcome, Reply};
-use crate::state::tasks::task_set::TaskBitSet;
+use crate::state::subjects::operations::cursors::{AttemptEndCause, CursorOperation, CursorRecord};
 use lote_types::model::{
-    DeallocationOption, DisableTasks, JobKey, JobState, NodeKey, PoolKey, TaskKey, Timestamp,
+    DeallocationOption, DisableTasks, JobKey, JobState, NodeKey, PoolKey, TaskKey,
 };
-use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
 /// Maximum number of records that one step of a long operation changes. Other commands wait for one
 /// or two such steps at most.
 const SLICE_MAX: usize = 250;
-
-/// Why the attempts of a node end. Add new variants only at the end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) enum AttemptEndCause {
-    /// The node leaves; its `leaving` option says what happens to its tasks.
-    Leaving,
-    /// The node reported that it cannot work.
-    Unusable,
-    /// The lease of the node's host expired.
-    Lost,
-    /// The node's host came back with another boot id.
-    Rebooted,
-    /// The host has wiped the node. The node's record is removed once all its attempts have been
-    /// ended.
-    Gone,
-    /// A user disabled scheduling on the node.
-    Unscheduled(DeallocationOption),
-    /// Like `Lost`, but spares the tasks that may keep running after the lease expires.
-    Expired,
-}
-
-impl AttemptEndCause {
-    /// If a node has two reasons to end its attempts, the one with the higher value wins.
-    fn precedence(self) -> u8 {
-        match self {
-            AttemptEndCause::Unscheduled(_) => 0,
-            AttemptEndCause::Leaving => 1,
-            AttemptEndCause::Unusable => 2,
-            AttemptEndCause::Expired => 3,
-            AttemptEndCause::Lost => 4,
-            AttemptEndCause::Rebooted => 5,
-            AttemptEndCause::Gone => 6,
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) enum CursorOperation {
-    /// Disables, terminates or deletes a job, depending on the job's state. With `force`, the job
-    /// does not wait for nodes to confirm.
-    Job {
-        force: bool,
-    },
-    /// Makes all nodes of a pool leave.
-    PoolDelete,
-    /// Cancels the removal of a pool's nodes that are still waiting for their tasks to end.
-    PoolKeepNodes,
-    Node(AttemptEndCause),
-    /// Notifies waiting tasks of satisfied dependencies.
-    Deliver,
-    /// Deletes all jobs of a schedule.
-    ScheduleDelete,
-    /// Starts the release task of an ending job on its nodes.
-    Release,
-    /// Adds the remaining tasks of an array.
-    Array,
-    /// Deletes a job, or all jobs of a schedule, without waiting for release tasks.
-    Discard,
-    /// Applies a job's start conditions to each of its tasks.
-    Gates,
-    /// Releases jobs that the cluster holds.
-    Holds,
-    /// Ends the loans of warm tasks that have ended.
-    Loans,
-    /// Fails the tasks that have succeeded on a host from this time on.
-    PowerCut {
-        since: Timestamp,
-    },
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) struct CursorRecord {
-    pub key: CursorKey,
-    /// The key of the last task or node that the operation has processed.
-    pub position: u64,
-    pub work: CursorOperation,
-}
-
-impl CursorRecord {
-    /// Whether this operation ends a node's tasks only because scheduling is disabled on that node.
-    pub fn is_unscheduling(&self) -> bool {
-        matches!(self.work, CursorOperation::Node(AttemptEndCause::Unscheduled(_)))
-    }
-}
 
 impl Cluster {
     pub(in crate::state) fn continue_cursor(
@@ -115,10 +30,10 @@ impl Cluster {
         context: &mut ApplyContext,
         key: CursorKey,
     ) -> Reply {
-        if let Some(record) = self.cursors.get(&key).copied() {
+        if let Some(record) = self.operations.cursor(key).copied() {
             self.advance_cursor(context, record);
         }
-        Ok(CommandOutcome::Continued { more: self.cursors.contains_key(&key) })
+        Ok(CommandOutcome::Continued { more: self.operations.is_unfinished(key) })
     }
 
     pub(in crate::state) fn start_job_cursor(
@@ -157,7 +72,7 @@ impl Cluster {
         cause: AttemptEndCause,
     ) {
         let key = CursorKey::Node(node);
-        let strongest = match self.cursors.get(&key).map(|cursor| cursor.work) {
+        let strongest = match self.operations.cursor(key).map(|cursor| cursor.work) {
             Some(CursorOperation::Node(strongest))
                 if strongest.precedence() > cause.precedence() =>
             {
@@ -169,12 +84,6 @@ impl Cluster {
             context,
             CursorRecord { key, position: 0, work: CursorOperation::Node(strongest) },
         );
-    }
-
-    pub(in crate::state) fn drop_cursor(&mut self, context: &mut ApplyContext, key: CursorKey) {
-        if self.cursors.remove(&key).is_some() {
-            context.delete(keys::cursor(key));
-        }
     }
 
     /// Runs the next step of a long operation. Persists the progress if the command reaches its
@@ -223,12 +132,10 @@ impl Cluster {
         };
 
         if done {
-            self.drop_cursor(context, record.key);
+            self.operations.drop_cursor(context, record.key);
             self.finish_cursor(context, record);
         } else {
-            context.put(keys::cursor(record.key), &record);
-            self.cursors.insert(record.key, record);
-            context.event(StateEvent::CursorPending(record.key));
+            self.operations.suspend(context, record);
         }
     }
 
@@ -244,7 +151,7 @@ impl Cluster {
                 context.jobs.insert(job);
             }
             (CursorKey::Array(job), _) => {
-                self.drop_empty_array(context, job, None);
+                self.drop_empty_last_array(context, job);
                 self.notify_of_job_start(context, job);
                 context.jobs.insert(job);
             }
@@ -266,7 +173,7 @@ impl Cluster {
             }
             (CursorKey::Node(node), _) => {
                 context.nodes.insert(node);
-                if let Some(record) = self.nodes.get(node) {
+                if let Some(record) = self.pools.node(node) {
                     context.freed.insert((node, record.record.pool));
                 }
             }
@@ -316,7 +223,7 @@ impl Cluster {
                 }
                 self.remove_task(context, task);
             }
-            return self.forget_satisfied(context, key) && self.forget_chores(context, key);
+            return self.jobs.forget_satisfied(context, key) && self.forget_chores(context, key);
         }
 
         for task in Self::next_tasks(&job.held, *position, context.budget) {

@@ -3,10 +3,11 @@
 
 use super::prepare_release::PreparationStatus;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::pools::resources::TakenResources;
+use crate::state::cluster::Cluster;
+use crate::state::events::StateEvent;
 use crate::state::records::{AwaitedEnd, ChoreKind, TaskPlace};
 use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::subjects::usage::claims::TakenResources;
 use lote_types::model::{AttemptRef, JobState, NodeKey, TaskKey, Timestamp};
 
 /// Age in milliseconds after which a task is no longer started.
@@ -50,7 +51,7 @@ impl Cluster {
         node_key: NodeKey,
         key: TaskKey,
     ) -> Option<AttemptRef> {
-        let node = self.nodes.get(node_key).filter(|node| self.accepts_tasks(node))?;
+        let node = self.pools.node(node_key).filter(|node| self.accepts_tasks(node))?;
         let task = self.tasks.get(key)?;
         let job = self.jobs.get(&task.job)?;
         let pool = &self.pools.get(&node.record.pool)?.record;
@@ -69,7 +70,7 @@ impl Cluster {
         let slots = needs.slots(node.record.slots);
 
         let fits = task.place == TaskPlace::Ready
-            && (!self.gangs.contains_key(&key)
+            && (!self.tasks.is_gang(key)
                 || (self.is_divided(key) && self.open_subtask(key).is_none()))
             && task.ending != Some(AwaitedEnd::Closed)
             && job.record.state == JobState::Active
@@ -118,10 +119,7 @@ impl Cluster {
             self.launch_chore(context, job_key, node_key, ChoreKind::Preparation);
         }
 
-        self.round_robin_counter += 1;
-        if let Some(job) = self.jobs.get_mut(&job_key) {
-            job.round_robin_number = self.round_robin_counter;
-        }
+        self.jobs.take_turn(job_key);
 
         Some(AttemptRef { task: key, attempt })
     }

@@ -8,12 +8,8 @@
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::persistence::keys;
-use crate::state::records::PAST_ATTEMPTS_MAX;
 use crate::state::reply::{CommandOutcome, Reply};
-use crate::state::stored_formats::since;
-use lote_types::model::{
-    AccountId, Attempt, AttemptRef, JobKey, ReportedAttemptDetails, TaskKey, Usage,
-};
+use lote_types::model::{AccountId, AttemptRef, JobKey, ReportedAttemptDetails, Usage};
 use std::collections::BTreeSet;
 
 impl Cluster {
@@ -52,7 +48,7 @@ impl Cluster {
         }
 
         for (account, job) in jobs {
-            context.put(keys::job_usage(account, job), &self.job_usage(job));
+            self.jobs.store_usage(context, account, job);
         }
         Ok(CommandOutcome::Done)
     }
@@ -71,30 +67,12 @@ impl Cluster {
         }
 
         let subtask_job =
-            || self.subtasks.get(&attempt.task).map(|subtask| (subtask.account, subtask.job));
+            || self.tasks.subtask(attempt.task).map(|subtask| (subtask.account, subtask.job));
         let (account, job) = task_job.or_else(subtask_job)?;
-        self.jobs.get_mut(&job)?.usage.add(usage);
+        self.jobs.get(&job)?;
+        self.jobs.add_usage(job, usage);
         self.record_measured_usage(context, job, usage, 0);
         Some((account, job))
-    }
-
-    /// Deletes the stored usage, peak memory and results of a task that had `attempts` attempts.
-    pub(in crate::state) fn forget_usage(
-        &self,
-        context: &mut ApplyContext,
-        account: AccountId,
-        task: TaskKey,
-        attempts: u32,
-    ) {
-        for attempt in 1..=attempts.min(PAST_ATTEMPTS_MAX) {
-            context.delete(keys::usage(account, task, Attempt(attempt)));
-            if self.version() >= since::PEAK_MEMORY {
-                context.delete(keys::peak(account, task, Attempt(attempt)));
-            }
-            if self.version() >= since::RESULT_ROWS {
-                context.delete(keys::result(account, task, Attempt(attempt)));
-            }
-        }
     }
 
     /// The total usage of all tasks that a job has ever had.
@@ -108,6 +86,7 @@ mod tests {
     use super::*;
     use crate::state::command::Action;
     use crate::state::testing::{World, exited, job_id};
+    use lote_types::model::{Attempt, TaskKey};
 
     #[test]
     fn a_job_has_the_sum_of_its_tasks() {

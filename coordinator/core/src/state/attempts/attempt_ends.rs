@@ -4,12 +4,12 @@
 use super::exit_conditions::{FinalEnd, exit_actions};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
-use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
+use crate::state::events::{StateEvent, TaskEventKind};
 use crate::state::records::{AwaitedEnd, PastOutcome, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use crate::state::stored_formats::since;
-use crate::state::tasks::task_events::TaskEventKind;
 use lote_types::model::{
     AttemptOutcome, DependencyAction, ExitJobAction, FailureInfo, NodeKey, RestartCause, TaskKey,
     TaskResult, Timestamp,
@@ -144,15 +144,7 @@ impl Cluster {
     ) {
         let end = &*self.end_of_own_work(key, end);
         if let Some(reason) = self.record_start_failure(context, key, node_key, &end.outcome) {
-            self.record_past_attempt(
-                context,
-                key,
-                node_key,
-                started_at,
-                end.at.min(context.now),
-                PastOutcome::CannotStart { reason },
-            );
-            return self.requeue_attempt(context, key, None, false, |_| ());
+            return self.try_another_host(context, key, node_key, started_at, end.at, reason);
         }
 
         let Some(task) = self.tasks.get(key) else { return };
@@ -187,15 +179,13 @@ impl Cluster {
         if is_new_start {
             self.record_start(context, node_key, key);
         }
-        if let Some(node) = self.nodes.get_mut(node_key) {
-            node.record.tasks_succeeded =
-                node.record.tasks_succeeded.saturating_add(u32::from(succeeded));
-            context.node_rows.insert(node_key);
-        }
+        self.pools.change_node(context, node_key, |node| {
+            node.tasks_succeeded = node.tasks_succeeded.saturating_add(u32::from(succeeded));
+        });
 
         self.apply_verdict(context, key, node_key, started_at, end, verdict);
         if let Some(memory_mib) = raised_memory_mib {
-            self.raise_memory(context, key, memory_mib);
+            self.tasks.raise_memory(context, key, memory_mib);
         }
         self.drain_unfit_hosts_for_task(context, key);
     }
@@ -218,15 +208,7 @@ impl Cluster {
             && let Some(reason) =
                 self.record_subtask_start_failure(context, key, node, &end.outcome)
         {
-            self.record_past_attempt(
-                context,
-                key,
-                node,
-                None,
-                end.at.min(context.now),
-                PastOutcome::CannotStart { reason },
-            );
-            return self.requeue_attempt(context, key, None, false, |_| ());
+            return self.try_another_host(context, key, node, None, end.at, reason);
         }
 
         let Some(task) = self.tasks.get(key) else { return };
@@ -240,6 +222,28 @@ impl Cluster {
         }
 
         self.apply_verdict(context, key, primary, None, end, verdict);
+    }
+
+    /// Requeues a task that could not start on a node, without counting a retry.
+    fn try_another_host(
+        &mut self,
+        context: &mut ApplyContext,
+        key: TaskKey,
+        node: NodeKey,
+        started_at: Option<Timestamp>,
+        ended_at: Timestamp,
+        reason: String,
+    ) {
+        let outcome = PastOutcome::CannotStart { reason };
+        self.record_past_attempt(
+            context,
+            key,
+            node,
+            started_at,
+            ended_at.min(context.now),
+            outcome,
+        );
+        self.requeue_attempt(context, key, None, false, |_| ());
     }
 
     fn apply_verdict(
@@ -394,7 +398,7 @@ impl Cluster {
         }
 
         if actions.dependency == DependencyAction::Satisfy {
-            self.satisfy_dependency(context, job, key);
+            self.jobs.satisfy_dependency(context, job, key, &self.tasks);
         }
     }
 

@@ -20,10 +20,10 @@
 use super::{LatestRun, RunRecordKind};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::members::temporary_hosts::LOST_WORKER_KEPT_MS;
 use crate::state::records::{AwaitedEnd, HostRecord, HostState, JobRecord, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::hosts::temporary::LOST_WORKER_KEPT_MS;
 use lote_types::model::{
     AttemptRef, CutOffBounds, HostKey, JobState, NodeKey, PoolKey, PoolState, RestartCause,
     TASK_HOOK_TIMEOUT_MS, TaskKey, Timestamp,
@@ -76,7 +76,7 @@ impl Cluster {
 
     /// The task itself, or the task of a subtask.
     fn task_of_run(&self, key: TaskKey) -> Option<&TaskRecord> {
-        self.tasks.get(self.subtasks.get(&key).map_or(key, |subtask| subtask.task))
+        self.tasks.get(self.tasks.subtask(key).map_or(key, |subtask| subtask.task))
     }
 
     /// Whether `node` keeps the run of this task or subtask when its host is lost.
@@ -95,7 +95,7 @@ impl Cluster {
         // children, and not those of subtask 0.
         let may_be_writing = self.latest_run(key).is_some_and(|run| run.is_held)
             && !matches!(task.place, TaskPlace::Coordinating { launched: false, .. })
-            && self.subtasks.get(&key).is_none_or(|subtask| subtask.number > 0);
+            && self.tasks.subtask(key).is_none_or(|subtask| subtask.number > 0);
 
         may_run_again
             && may_be_writing
@@ -137,7 +137,7 @@ impl Cluster {
             && self.outlives_lease(key, node.key)
             && !self.is_awaited(&run);
         if is_abandoned {
-            self.delay_removal(context, node.host);
+            self.hosts.delay_removal(context, node.host);
         }
     }
 
@@ -195,7 +195,7 @@ impl Cluster {
     fn dead_by(&self, run: &LatestRun, host: &HostRecord) -> Option<Timestamp> {
         let task = self.task_of_run(run.attempt.task)?;
         let first_part = self.subtasks_of(task.key).next();
-        let subtask = self.subtasks.get(&run.attempt.task);
+        let subtask = self.tasks.subtask(run.attempt.task);
 
         // A keeper starts nothing without a lease, so a start that was not reported came before the
         // host was lost.
@@ -246,7 +246,7 @@ impl Cluster {
     /// waits for the copy `key` on a lost one. No-op for other tasks.
     pub(super) fn free_other_machines(&mut self, context: &mut ApplyContext, key: TaskKey) {
         let Some(task) = self.task_of_run(key).map(|task| task.key) else { return };
-        if !self.gangs.contains_key(&task) {
+        if !self.tasks.is_gang(task) {
             return;
         }
 

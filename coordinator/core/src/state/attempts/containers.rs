@@ -3,20 +3,10 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::persistence::keys;
-use lote_types::model::{AccountId, Attempt, AttemptRef, TaskKey};
-use serde::{Deserialize, Serialize};
+use lote_types::model::AttemptRef;
 
 /// Maximum length of a container id in bytes. The ids of docker and podman have 64.
 const ID_MAX: usize = 128;
-
-/// The container of the latest attempt of a task, a subtask, or a preparation or release task.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) struct ContainerRecord {
-    pub task: TaskKey,
-    pub attempt: Attempt,
-    pub id: String,
-}
 
 impl Cluster {
     /// Records an attempt's container. Ignores attempts other than the latest, and invalid
@@ -31,30 +21,13 @@ impl Cluster {
             (1..=ID_MAX).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let Some(run) = self.run(attempt).filter(|_| is_valid_id) else { return };
 
-        let AttemptRef { task, attempt } = attempt;
-        let record = ContainerRecord { task, attempt, id: id.to_owned() };
-        context.put(keys::task_container(run.account, task), &record);
-        self.containers.insert(task, record);
-    }
-
-    /// Deletes the container record of a task (of any kind) or subtask that is being removed.
-    pub(in crate::state) fn forget_container(
-        &mut self,
-        context: &mut ApplyContext,
-        account: AccountId,
-        key: TaskKey,
-    ) {
-        if self.containers.remove(&key).is_some() {
-            context.delete(keys::task_container(account, key));
-        }
+        self.tasks.record_container(context, run.account, attempt, id);
     }
 
     /// The id of the container in which an attempt runs or ran. Only the most recently reported
     /// container of each task is kept.
     pub fn container_of(&self, attempt: AttemptRef) -> Option<&str> {
-        let record =
-            self.containers.get(&attempt.task).filter(|record| record.attempt == attempt.attempt);
-        record.map(|record| record.id.as_str())
+        self.tasks.container_of(attempt)
     }
 }
 

@@ -7,13 +7,13 @@
 //! ends the attempt. Tasks in real folders wait longer (`awaited_copies`).
 
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::AttemptEndCause;
 use crate::state::cluster::Cluster;
-use crate::state::pools::resources::TakenResources;
+use crate::state::events::TaskEventKind;
 use crate::state::records::{AwaitedEnd, HostState, TaskPlace};
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
 use crate::state::stored_formats::protocols::FAULTS_PROTOCOL;
-use crate::state::tasks::task_events::TaskEventKind;
+use crate::state::subjects::operations::cursors::AttemptEndCause;
+use crate::state::subjects::usage::claims::TakenResources;
 use lote_types::model::{AttemptRef, BootId, HostKey, JobState, NodeKey, TaskKey};
 
 impl Cluster {
@@ -88,7 +88,7 @@ impl Cluster {
             }
 
             let now = context.now;
-            let has_started = self.undo_restart(context, attempt.task);
+            let has_started = self.tasks.undo_restart(context, attempt.task);
             if has_started {
                 self.undo_past_time(context, attempt.task);
             }
@@ -116,7 +116,7 @@ impl Cluster {
     /// Whether the task's job is still active, and the task still fits its node and all limits.
     fn still_fits(&self, key: TaskKey, node: NodeKey) -> bool {
         let Some(task) = self.tasks.get(key) else { return false };
-        let Some(node) = self.nodes.get(node) else { return false };
+        let Some(node) = self.pools.node(node) else { return false };
         let Some(job) = self.jobs.get(&task.job) else { return false };
 
         let needs_no_room = self.is_storing(key) && job.limits().is_empty();

@@ -77,7 +77,7 @@ impl Cluster {
         let took_ms = past.started.map_or(0, |started| past.ended.since_ms(started));
         self.record_past_time(context, key, took_ms);
         if let Some(cause) = started.and(past.outcome.cause()) {
-            self.count_restart(context, key, cause);
+            self.tasks.count_restart(context, key, cause);
         }
     }
 
@@ -110,7 +110,7 @@ impl Cluster {
     }
 
     fn stored_node_name(&self, node: NodeKey) -> String {
-        self.nodes.get(node).map_or_else(|| node.to_string(), |node| node.record.id.clone())
+        self.pools.node(node).map_or_else(|| node.to_string(), |node| node.record.id.clone())
     }
 
     fn store_past_attempt(

@@ -12,27 +12,12 @@ use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::persistence::keys;
 use crate::state::records::{AwaitedEnd, SubtaskPlace, SubtaskRecord, TaskPlace};
 use crate::state::stored_formats::protocols::SHUTDOWN_PROTOCOL;
 use crate::state::stored_formats::since;
-use lote_types::model::{
-    AccountId, AttemptOutcome, AttemptRef, NodeKey, RestartCause, TaskKey, Timestamp,
-};
+use lote_types::model::{AttemptOutcome, AttemptRef, NodeKey, RestartCause, TaskKey, Timestamp};
 use lote_types::protocol::host::AttemptEnd;
 use lote_types::spec::folder_snapshot::NOT_STORED;
-use serde::{Deserialize, Serialize};
-
-/// What is known about the end of a multi-node task that still holds its nodes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) struct GangEnd {
-    /// The end of the task's own command, while it awaits confirmation.
-    exit: Option<AttemptEnd>,
-    /// The line of output that explains a failure. The primary node reports it just after the exit.
-    failure_line: Option<String>,
-    /// Why the first subtask was lost.
-    loss: Option<RestartCause>,
-}
 
 /// Why a subtask with this outcome did not live to the end; `None` if its machine is not to blame.
 fn loss_cause(outcome: &AttemptOutcome, was_asked: bool) -> Option<RestartCause> {
@@ -74,7 +59,7 @@ fn as_interrupted(end: &AttemptEnd, cause: RestartCause, version: ClusterVersion
 impl Cluster {
     /// Whether the task's command has exited, and the task waits for its other nodes.
     pub fn is_exit_unconfirmed(&self, task: TaskKey) -> bool {
-        self.gang_ends.get(&task).is_some_and(|end| end.exit.is_some())
+        self.tasks.gang_end(task).is_some_and(|end| end.exit.is_some())
     }
 
     /// The primary node needs no confirmation: it has reported the exit.
@@ -108,7 +93,7 @@ impl Cluster {
             return;
         }
 
-        if let Some(cause) = self.gang_ends.get(&key).and_then(|end| end.loss) {
+        if let Some(cause) = self.tasks.gang_end(key).and_then(|end| end.loss) {
             let end = as_interrupted(end, cause, context.version);
             return self.attempt_ended(context, key, node, started_at, &end);
         }
@@ -132,7 +117,7 @@ impl Cluster {
             self.gang_started(context, key, node);
         }
 
-        self.change_gang_end(context, key, |end| end.exit = Some(exit));
+        self.tasks.change_gang_end(context, key, |end| end.exit = Some(exit));
         for subtask in unconfirmed {
             self.end_subtask(context, subtask);
         }
@@ -147,7 +132,7 @@ impl Cluster {
         outcome: &AttemptOutcome,
     ) {
         let was_asked =
-            self.subtasks.get(&key).is_some_and(|subtask| subtask.place == SubtaskPlace::Ending);
+            self.tasks.subtask(key).is_some_and(|subtask| subtask.place == SubtaskPlace::Ending);
         self.record_subtask_end(context, key, loss_cause(outcome, was_asked));
     }
 
@@ -157,7 +142,7 @@ impl Cluster {
         key: TaskKey,
         loss: Option<RestartCause>,
     ) {
-        let Some(subtask) = self.subtasks.get(&key) else { return };
+        let Some(subtask) = self.tasks.subtask(key) else { return };
         let task = subtask.task;
         if self.is_exit_unconfirmed(task) {
             context.gangs.insert(task);
@@ -176,7 +161,7 @@ impl Cluster {
         cause: RestartCause,
     ) {
         if self.tasks.get(task).is_some_and(super::gangs::has_nodes) {
-            self.change_gang_end(context, task, |end| end.loss = end.loss.or(Some(cause)));
+            self.tasks.change_gang_end(context, task, |end| end.loss = end.loss.or(Some(cause)));
         }
     }
 
@@ -188,7 +173,7 @@ impl Cluster {
         line: &str,
     ) {
         if self.is_exit_unconfirmed(attempt.task) && self.run(attempt).is_some() {
-            self.change_gang_end(context, attempt.task, |end| {
+            self.tasks.change_gang_end(context, attempt.task, |end| {
                 end.failure_line = Some(line.to_owned())
             });
         }
@@ -196,7 +181,7 @@ impl Cluster {
 
     /// Applies a kept exit once all subtasks have confirmed it, or one is lost.
     pub(super) fn settle_gang_end(&mut self, context: &mut ApplyContext, key: TaskKey) {
-        let Some(gang_end) = self.gang_ends.get(&key).cloned() else { return };
+        let Some(gang_end) = self.tasks.gang_end(key).cloned() else { return };
         let Some(task) = self.tasks.get(key) else { return };
         let account = task.account;
         let attempt = task.attempt_ref();
@@ -207,7 +192,7 @@ impl Cluster {
             if gang_end.exit.is_some() && task.ending == Some(AwaitedEnd::Closed) {
                 self.change_task(context, key, |task| task.ending = None);
             }
-            return self.forget_gang_end(context, account, key);
+            return self.tasks.forget_gang_end(context, account, key);
         }
 
         let Some(exit) = gang_end.exit else { return };
@@ -218,7 +203,7 @@ impl Cluster {
             None => self.with_unsaved_files(key, exit),
         };
 
-        self.forget_gang_end(context, account, key);
+        self.tasks.forget_gang_end(context, account, key);
         self.attempt_ended(context, key, node, None, &end);
         if let Some(line) = gang_end.failure_line {
             self.record_failure(context, attempt, &line);
@@ -232,28 +217,5 @@ impl Cluster {
             *upload = failures.find(|failure| failure.code == NOT_STORED);
         }
         exit
-    }
-
-    fn change_gang_end(
-        &mut self,
-        context: &mut ApplyContext,
-        key: TaskKey,
-        change: impl FnOnce(&mut GangEnd),
-    ) {
-        let Some(task) = self.tasks.get(key) else { return };
-        let end = self.gang_ends.entry(key).or_default();
-        change(end);
-        context.put(keys::gang_end(task.account, key), &*end);
-    }
-
-    pub(super) fn forget_gang_end(
-        &mut self,
-        context: &mut ApplyContext,
-        account: AccountId,
-        key: TaskKey,
-    ) {
-        if self.gang_ends.remove(&key).is_some() {
-            context.delete(keys::gang_end(account, key));
-        }
     }
 }

@@ -21,49 +21,28 @@ use super::attempt_ends::AttemptVerdict;
 use super::prepare_release::PreparationStatus;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
-use crate::state::cluster::{Cluster, LoadError, StateEvent};
-use crate::state::index::{IndexedJob, IndexedNode, OccupancyPhase};
-use crate::state::persistence::keys;
-use crate::state::pools::resources::TakenResources;
+use crate::state::cluster::Cluster;
+use crate::state::events::StateEvent;
 use crate::state::query::WaitReason;
 use crate::state::records::{
     AwaitedEnd, ChoreKind, GangRecord, HostState, SubtaskPlace, SubtaskRecord, TaskPlace,
     TaskRecord,
 };
 use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::pools::indexed_node::IndexedNode;
+use crate::state::subjects::usage::claims::TakenResources;
 use lote_types::model::{
     AccountId, AttemptOutcome, AttemptRef, FailureInfo, JobKey, JobState, NodeKey, TaskKey,
     Timestamp,
 };
 use lote_types::parse::hostlist;
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, TaskDirectory};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Maximum number of nodes for one task. One log entry must be able to assign all the nodes, or to
 /// end all their subtasks.
 pub const INSTANCES_MAX: u16 = 200;
-
-/// A task that needs several nodes, and its subtasks by number (empty until the task is first
-/// assigned).
-#[derive(Debug, Clone)]
-pub(in crate::state) struct Gang {
-    pub record: GangRecord,
-    pub subtasks: BTreeMap<u16, TaskKey>,
-}
-
-impl SubtaskRecord {
-    /// How the subtask counts towards its node's load. Subtask 0 does not count while the task
-    /// itself occupies the primary node.
-    pub(in crate::state) fn hold(&self) -> Option<OccupancyPhase> {
-        match self.place {
-            SubtaskPlace::Ended => None,
-            SubtaskPlace::Ending => Some(OccupancyPhase::Closing),
-            _ if self.number == 0 => None,
-            SubtaskPlace::Held | SubtaskPlace::Assigned => Some(OccupancyPhase::Assigned),
-            SubtaskPlace::Running | SubtaskPlace::Coordinated => Some(OccupancyPhase::Running),
-        }
-    }
-}
 
 /// Whether a multi-node task currently holds its nodes: it is preparing, coordinating or running.
 pub(super) fn has_nodes(task: &TaskRecord) -> bool {
@@ -77,95 +56,34 @@ pub(super) fn has_nodes(task: &TaskRecord) -> bool {
 /// Storing and indexing multi-node tasks (gangs) and their subtasks.
 impl Cluster {
     pub(in crate::state) fn add_gang(&mut self, context: &mut ApplyContext, record: GangRecord) {
-        context.put(keys::gang(context.account, record.task), &record);
-        // Cannot fail: the job exists, because the task was just added to it.
-        let _ = self.index_gang(record);
+        let GangRecord { task, job, .. } = record;
+        self.tasks.add_gang(context, record);
+        self.index_gang(job, task);
     }
 
-    pub(in crate::state) fn index_gang(&mut self, record: GangRecord) -> Result<(), LoadError> {
-        let job = self.jobs.get_mut(&record.job).ok_or_else(|| {
-            LoadError::Inconsistent(format!(
-                "task {} belongs to job {}, which is missing",
-                record.task, record.job
-            ))
-        })?;
-
+    pub(in crate::state) fn index_gang(&mut self, job: JobKey, task: TaskKey) {
         // A divided task waits among the ordinary tasks.
-        if !self.divisions.contains_key(&record.task) {
-            job.gangs.insert(record.task);
-        }
-
-        self.gangs.insert(record.task, Gang { record, subtasks: BTreeMap::new() });
-        Ok(())
-    }
-
-    pub(in crate::state) fn load_subtask(
-        &mut self,
-        record: SubtaskRecord,
-    ) -> Result<(), LoadError> {
-        if !self.gangs.contains_key(&record.task) || !self.jobs.contains_key(&record.job) {
-            let message =
-                format!("subtask {} belongs to task {}, which is missing", record.key, record.task);
-            return Err(LoadError::Inconsistent(message));
-        }
-
-        self.index_subtask(record);
-        Ok(())
-    }
-
-    /// Adds a subtask to the indexes, replacing its previous entries.
-    fn index_subtask(&mut self, record: SubtaskRecord) {
-        let key = record.key;
-        let number = record.number;
-        let task = record.task;
-
-        if let Some(earlier) = self.subtasks.remove(&key) {
-            self.count_subtask(&earlier, false);
-        }
-        self.count_subtask(&record, true);
-        self.subtasks.insert(key, record);
-
-        if let Some(gang) = self.gangs.get_mut(&task) {
-            gang.subtasks.insert(number, key);
+        if !self.is_divided(task) {
+            self.jobs.count_gang(job, task, true);
         }
     }
 
-    fn count_subtask(&mut self, record: &SubtaskRecord, is_added: bool) {
+    /// Adds a subtask to the indexes of its job, its node and the resources in use, or removes it.
+    pub(in crate::state) fn count_subtask(&mut self, record: &SubtaskRecord, is_added: bool) {
         self.update_claim(self.subtask_claim(record), is_added);
-
-        let hold = record.hold();
-        let update_set = |set: &mut BTreeSet<TaskKey>| {
-            if is_added && record.is_open() {
-                set.insert(record.key)
-            } else {
-                set.remove(&record.key)
-            }
-        };
-
-        if let Some(job) = self.jobs.get_mut(&record.job) {
-            update_set(&mut job.open_subtasks);
-            if hold.is_some_and(|hold| hold != OccupancyPhase::Closing) {
-                job.used_slots =
-                    if is_added { job.used_slots + 1 } else { job.used_slots.saturating_sub(1) };
-            }
-        }
-
-        if let Some(node) = self.nodes.get_mut(record.node) {
-            update_set(&mut node.subtasks);
-            if let Some(hold) = hold {
-                node.load.adjust(hold, 1, is_added);
-            }
-        }
+        self.jobs.count_subtask(record, is_added);
+        self.pools.count_subtask(record, is_added);
     }
 
     /// Stores a subtask, updates the indexes, and marks its job and node for re-evaluation.
     fn store_subtask(&mut self, context: &mut ApplyContext, record: SubtaskRecord) {
-        context.put(keys::subtask(record.account, record.key), &record);
-        let job = record.job;
+        if let Some(earlier) = self.tasks.store_subtask(context, record.clone()) {
+            self.count_subtask(&earlier, false);
+        }
+        self.count_subtask(&record, true);
+
         let node = record.node;
-        let is_free = record.hold().is_none();
-        self.index_subtask(record);
-        self.mark_job_and_nodes(context, job, Some(node), (!is_free).then_some(node));
+        self.mark_job_and_nodes(context, record.job, Some(node), record.hold().map(|_| node));
     }
 
     fn change_subtask(
@@ -174,25 +92,23 @@ impl Cluster {
         key: TaskKey,
         change: impl FnOnce(&mut SubtaskRecord),
     ) {
-        let Some(mut record) = self.subtasks.get(&key).cloned() else { return };
+        let Some(mut record) = self.tasks.subtask(key).cloned() else { return };
         change(&mut record);
         self.store_subtask(context, record);
     }
 
     /// Removes the multi-node record (gang) and the subtasks of a task that is being removed.
     pub(in crate::state) fn forget_gang(&mut self, context: &mut ApplyContext, task: &TaskRecord) {
-        if !self.gangs.contains_key(&task.key) {
+        if !self.tasks.is_gang(task.key) {
             return;
         }
 
-        let job_id = self.jobs.get_mut(&task.job).map(|job| {
-            job.gangs.remove(&task.key);
-            job.record.id.as_str().to_owned()
-        });
+        self.jobs.count_gang(task.job, task.key, false);
+        let job_id = self.job(task.job).map(|job| job.id.as_str().to_owned());
 
         for record in self.remove_gang(context, task.account, task.key) {
             let node = record.node;
-            if self.nodes.contains_key(node) {
+            if self.pools.has_node(node) {
                 if record.is_in_flight() {
                     let attempt = record.attempt_ref();
                     let reason = KillReason::Fenced;
@@ -216,24 +132,12 @@ impl Cluster {
         account: AccountId,
         task: TaskKey,
     ) -> Vec<SubtaskRecord> {
-        let Some(gang) = self.gangs.remove(&task) else { return Vec::new() };
-        context.delete(keys::gang(account, task));
-        context.gangs.remove(&task);
-        self.forget_gang_end(context, account, task);
-
-        let subtasks: Vec<_> =
-            gang.subtasks.values().filter_map(|key| self.subtasks.remove(key)).collect();
-        for record in &subtasks {
-            self.count_subtask(record, false);
-            context.delete(keys::subtask(account, record.key));
-            self.forget_container(context, account, record.key);
+        // Release the claims first: those of a divided task depend on its division.
+        let subtasks: Vec<SubtaskRecord> = self.subtasks_of(task).cloned().collect();
+        for subtask in &subtasks {
+            self.count_subtask(subtask, false);
         }
-
-        if self.divisions.remove(&task).is_some() {
-            context.delete(keys::division(account, task));
-        }
-
-        subtasks
+        self.tasks.remove_gang(context, account, task)
     }
 }
 
@@ -273,7 +177,7 @@ impl Cluster {
         let mut claimed = TakenResources::default();
 
         nodes.filter(move |node| {
-            let Some(((task, job), node)) = task_and_job.zip(self.nodes.get(*node)) else {
+            let Some(((task, job), node)) = task_and_job.zip(self.pools.node(*node)) else {
                 return false;
             };
             let has_new_claims = self.has_new_claims(job);
@@ -306,7 +210,7 @@ impl Cluster {
         let nothing_assigned = Ok(CommandOutcome::Assigned(Vec::new()));
         let nodes = self.sort_in_rank_order(key, nodes.to_vec());
         let Some(task) = self.tasks.get(key) else { return nothing_assigned };
-        let Some(gang) = self.gangs.get(&key) else { return nothing_assigned };
+        let Some(gang) = self.tasks.gang(key) else { return nothing_assigned };
         let Some(job) = self.jobs.get(&task.job) else { return nothing_assigned };
         let Some(primary) = nodes.first().copied() else { return nothing_assigned };
 
@@ -315,7 +219,7 @@ impl Cluster {
             && !self.is_divided(key)
             && self.may_take_nodes(job, task)
             && self.gang_nodes(key, nodes.iter().copied()).count() == nodes.len()
-            && self.nodes.get(primary).is_some_and(|node| {
+            && self.pools.node(primary).is_some_and(|node| {
                 self.owner_exceeds_on_node(job, node, task.slots, gang.record.instances).is_none()
             });
         if !fits || self.park_if_too_old(context, key) {
@@ -354,7 +258,7 @@ impl Cluster {
         nodes: &[NodeKey],
     ) -> Reply {
         let nothing_assigned = Ok(CommandOutcome::Assigned(Vec::new()));
-        let Some((task, gang)) = self.tasks.get(key).zip(self.gangs.get(&key)) else {
+        let Some((task, gang)) = self.tasks.get(key).zip(self.tasks.gang(key)) else {
             return nothing_assigned;
         };
         let Some((job, &primary)) = self.jobs.get(&task.job).zip(nodes.first()) else {
@@ -368,7 +272,7 @@ impl Cluster {
         let existing_subtasks = gang.subtasks.clone();
 
         let readiness = |node: &NodeKey| {
-            self.nodes.get(node).map(|node| (node, self.preparation_status(job, node)))
+            self.pools.node(node).map(|node| (node, self.preparation_status(job, node)))
         };
         let unprepared: Vec<NodeKey> = nodes
             .iter()
@@ -383,10 +287,10 @@ impl Cluster {
 
         self.record_overdue_start(context, job_key);
         for (number, node) in (0..).zip(nodes) {
-            let subtask_key = existing_subtasks.get(&number).copied().unwrap_or_else(|| {
-                self.meta.last_task = self.meta.last_task.next();
-                self.meta.last_task
-            });
+            let subtask_key = existing_subtasks
+                .get(&number)
+                .copied()
+                .unwrap_or_else(|| self.counters.issue_task());
             let record = SubtaskRecord {
                 key: subtask_key,
                 account,
@@ -421,10 +325,7 @@ impl Cluster {
             self.change_task(context, key, |task| task.move_to(place, now));
         }
 
-        self.round_robin_counter += 1;
-        if let Some(job) = self.jobs.get_mut(&job_key) {
-            job.round_robin_number = self.round_robin_counter;
-        }
+        self.jobs.take_turn(job_key);
 
         Ok(CommandOutcome::Assigned(vec![AttemptRef { task: key, attempt }]))
     }
@@ -432,13 +333,13 @@ impl Cluster {
     /// Sends the subtasks to their hosts if all nodes are prepared. Returns whether they were sent.
     fn launch_gang(&mut self, context: &mut ApplyContext, key: TaskKey) -> bool {
         let Some(task) = self.tasks.get(key) else { return false };
-        let Some(gang) = self.gangs.get(&key) else { return false };
+        let Some(gang) = self.tasks.gang(key) else { return false };
         let Some(primary) = task.last_node else { return false };
         let Some(job) = self.jobs.get(&task.job) else { return false };
 
         let subtasks: Vec<TaskKey> = gang.subtasks.values().copied().collect();
         let is_ready = |key: &TaskKey| {
-            let node = self.subtasks.get(key).and_then(|subtask| self.nodes.get(subtask.node));
+            let node = self.tasks.subtask(*key).and_then(|subtask| self.pools.node(subtask.node));
             node.is_some_and(|node| self.preparation_status(job, node) == PreparationStatus::Ready)
         };
         if !subtasks.iter().all(is_ready) {
@@ -450,7 +351,7 @@ impl Cluster {
             self.change_subtask(context, key, |subtask| {
                 subtask.move_to(SubtaskPlace::Assigned, now)
             });
-            if let Some(subtask) = self.subtasks.get(&key) {
+            if let Some(subtask) = self.tasks.subtask(key) {
                 context.event(StateEvent::Launch {
                     node: subtask.node,
                     attempts: vec![subtask.attempt_ref()],
@@ -475,8 +376,8 @@ impl Cluster {
         node: NodeKey,
         ready: bool,
     ) {
-        let Some(node_entry) = self.nodes.get(node) else { return };
-        let held = node_entry.subtasks.iter().filter_map(|key| self.subtasks.get(key));
+        let Some(node_entry) = self.pools.node(node) else { return };
+        let held = node_entry.subtasks.iter().filter_map(|key| self.tasks.subtask(*key));
         let held = held.filter(|subtask| subtask.job == job && subtask.place == SubtaskPlace::Held);
         let tasks: Vec<TaskKey> = held.map(|subtask| subtask.task).collect();
 
@@ -507,7 +408,7 @@ impl Cluster {
                 matches!(subtask.place, SubtaskPlace::Assigned | SubtaskPlace::Running)
             };
             let subtask =
-                self.run_on(node, *attempt).and_then(|_| self.subtasks.get(&attempt.task));
+                self.run_on(node, *attempt).and_then(|_| self.tasks.subtask(attempt.task));
             let Some(subtask) = subtask.filter(is_coordinating) else { continue };
 
             let key = subtask.key;
@@ -522,7 +423,7 @@ impl Cluster {
 
     fn pass_barrier(&mut self, context: &mut ApplyContext, key: TaskKey) {
         let Some(task) = self.tasks.get(key) else { return };
-        let Some(gang) = self.gangs.get(&key) else { return };
+        let Some(gang) = self.tasks.gang(key) else { return };
         let TaskPlace::Coordinating { node, launched: false } = task.place else { return };
 
         // `Ended` counts as success: if the subtask's coordination command had failed, the task
@@ -530,7 +431,7 @@ impl Cluster {
         let has_passed = |subtask: &SubtaskRecord| {
             matches!(subtask.place, SubtaskPlace::Coordinated | SubtaskPlace::Ended)
         };
-        if !gang.subtasks.values().filter_map(|key| self.subtasks.get(key)).all(has_passed) {
+        if !gang.subtasks.values().filter_map(|key| self.tasks.subtask(*key)).all(has_passed) {
             return;
         }
 
@@ -542,7 +443,7 @@ impl Cluster {
     }
 
     fn subtask_started(&mut self, context: &mut ApplyContext, key: TaskKey, at: Option<Timestamp>) {
-        let Some(subtask) = self.subtasks.get(&key) else { return };
+        let Some(subtask) = self.tasks.subtask(key) else { return };
         if subtask.place != SubtaskPlace::Assigned {
             return;
         }
@@ -564,7 +465,7 @@ impl Cluster {
 
     /// Applies a node's report to a subtask. The caller has checked that the attempt is current.
     pub(super) fn report_subtask(&mut self, context: &mut ApplyContext, report: &AttemptReport) {
-        let Some(subtask) = self.subtasks.get(&report.attempt.task) else { return };
+        let Some(subtask) = self.tasks.subtask(report.attempt.task) else { return };
         let key = subtask.key;
         let now = context.now;
         let Some(end) = &report.end else {
@@ -584,7 +485,7 @@ impl Cluster {
             self.subtask_started(context, key, report.started);
         }
 
-        let Some(subtask) = self.subtasks.get(&key) else { return };
+        let Some(subtask) = self.tasks.subtask(key) else { return };
         let task = subtask.task;
         let number = subtask.number;
         let was_coordinated = subtask.place == SubtaskPlace::Coordinated;
@@ -622,7 +523,7 @@ impl Cluster {
         key: TaskKey,
         outcome: &AttemptOutcome,
     ) {
-        let job = self.subtasks.get(&key).and_then(|subtask| self.job(subtask.job));
+        let job = self.tasks.subtask(key).and_then(|subtask| self.job(subtask.job));
         if let AttemptOutcome::Exited { upload: Some(failure), .. } = outcome
             && job.is_some_and(|job| job.spec.snapshot.is_some())
         {
@@ -672,7 +573,7 @@ impl Cluster {
             return;
         }
 
-        let Some(gang) = self.gangs.get(&key) else { return };
+        let Some(gang) = self.tasks.gang(key) else { return };
         let subtasks: Vec<TaskKey> = gang.subtasks.values().copied().collect();
         for key in subtasks {
             self.end_subtask(context, key);
@@ -680,7 +581,7 @@ impl Cluster {
     }
 
     pub(super) fn end_subtask(&mut self, context: &mut ApplyContext, key: TaskKey) {
-        let Some(subtask) = self.subtasks.get(&key) else { return };
+        let Some(subtask) = self.tasks.subtask(key) else { return };
         match subtask.place {
             SubtaskPlace::Ending | SubtaskPlace::Ended => {}
             SubtaskPlace::Held => self.close_subtask(context, key, SubtaskPlace::Ended, None),
@@ -701,11 +602,11 @@ impl Cluster {
         task: &TaskRecord,
         outcome: &AttemptOutcome,
     ) -> Option<AttemptVerdict> {
-        let gang = self.gangs.get(&task.key)?;
+        let gang = self.tasks.gang(task.key)?;
         let has_failed =
             matches!(outcome, AttemptOutcome::Exited { exit_code, .. } if *exit_code != 0);
         let is_unreachable = |key: &TaskKey| {
-            let node = self.subtasks.get(key).and_then(|subtask| self.nodes.get(subtask.node));
+            let node = self.tasks.subtask(*key).and_then(|subtask| self.pools.node(subtask.node));
             let host = node.and_then(|node| self.hosts.get(&node.record.host));
             host.is_none_or(|host| host.record.state != HostState::Joined)
         };
@@ -735,7 +636,7 @@ impl Cluster {
             return WaitReason::SlotsForGangs { slots: pool.record.spec.task_slots_per_node };
         }
 
-        let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(key));
+        let nodes = pool.nodes.iter().filter_map(|key| self.pools.node(key));
         let mut suitable = 0_u16;
         let mut empty = 0_u16;
         for node in nodes.filter(|node| self.suits_gangs(job, node)) {
@@ -755,30 +656,29 @@ impl Cluster {
     /// The number of nodes that a multi-node task needs at the same time; `None` for other tasks,
     /// including divided ones.
     pub fn instances(&self, task: TaskKey) -> Option<u16> {
-        let gang = self.gangs.get(&task)?;
-        (!self.is_divided(task)).then_some(gang.record.instances)
+        self.tasks.instances(task)
     }
 
     /// The subtasks from a task's latest assignment, the primary's first.
     pub fn subtasks_of(&self, task: TaskKey) -> impl Iterator<Item = &SubtaskRecord> {
-        let gang = self.gangs.get(&task);
+        let gang = self.tasks.gang(task);
         gang.into_iter()
             .flat_map(|gang| gang.subtasks.values())
-            .filter_map(|key| self.subtasks.get(key))
+            .filter_map(|key| self.tasks.subtask(*key))
     }
 
     pub fn subtask(&self, key: TaskKey) -> Option<&SubtaskRecord> {
-        self.subtasks.get(&key)
+        self.tasks.subtask(key)
     }
 
     pub fn all_subtasks(&self) -> impl Iterator<Item = &SubtaskRecord> {
-        self.subtasks.values()
+        self.tasks.subtasks()
     }
 
     /// Whether a node holds a subtask. If so, no task is prefetched there, because the subtask may
     /// take long.
     pub fn has_subtasks(&self, node: NodeKey) -> bool {
-        self.nodes.get(node).is_some_and(|node| !node.subtasks.is_empty())
+        self.pools.node(node).is_some_and(|node| !node.subtasks.is_empty())
     }
 
     /// A subtask of this task that still occupies its node, if any.

@@ -8,30 +8,18 @@
 use super::attempt_ends::Completion;
 use super::exit_conditions::FinalEnd;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::persistence::keys;
+use crate::state::cluster::Cluster;
+use crate::state::events::StateEvent;
 use crate::state::records::{AwaitedEnd, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::{
-    AccountId, AttemptRef, FailureInfo, IdleQuestion, IdleReport, IdleSpan, JobKey, NodeKey,
-    TaskKey, Timestamp,
+    AttemptRef, FailureInfo, IdleQuestion, IdleReport, IdleSpan, JobKey, NodeKey, TaskKey,
+    Timestamp,
 };
 use lote_types::protocol::host::KillReason;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// A confirmation counts for this long after its question was asked.
 const CONFIRMATION_VALID_MS: u64 = 5_000;
-
-/// The idle parts of one running task.
-pub(in crate::state) type IdleParts = BTreeMap<AttemptRef, IdlePart>;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) struct IdlePart {
-    span: IdleSpan,
-    /// The time of the last question that the worker has answered.
-    confirmed: Option<Timestamp>,
-}
 
 impl Cluster {
     /// The attempts that make up a running task, each with its node.
@@ -52,7 +40,7 @@ impl Cluster {
     /// Since when all parts of a task are idle, and when it may be ended; `None` if a part is busy
     /// or the rule does not apply.
     pub fn idle_span(&self, task: &TaskRecord) -> Option<IdleSpan> {
-        let parts = self.idle_tasks.get(&task.key)?;
+        let parts = self.tasks.idle_parts(task.key)?;
         let job = self.jobs.get(&task.job).filter(|job| !job.record.spec.may_idle)?;
         let allowed_ms = u64::from(self.rules_of(job).reclaim_idle_s?) * 1_000;
 
@@ -69,7 +57,7 @@ impl Cluster {
 
     /// The tasks that will be ended if they stay idle while another job waits.
     pub fn idle_tasks(&self) -> impl Iterator<Item = (&TaskRecord, IdleSpan)> {
-        let tasks = self.idle_tasks.keys().filter_map(|task| self.task(*task));
+        let tasks = self.tasks.with_idle_parts();
         tasks.filter_map(|task| Some((task, self.idle_span(task)?)))
     }
 
@@ -83,7 +71,7 @@ impl Cluster {
     /// Whether the report would change the state. Workers repeat their reports.
     pub fn is_idle_news(&self, node: NodeKey, report: &IdleReport) -> bool {
         let Some(task) = self.running_task_for(node, report.attempt) else { return false };
-        let recorded = self.idle_tasks.get(&task.key).and_then(|parts| parts.get(&report.attempt));
+        let recorded = self.tasks.idle_parts(task.key).and_then(|parts| parts.get(&report.attempt));
         report.answers.is_some() || recorded.map(|part| part.span) != report.idle
     }
 
@@ -111,18 +99,7 @@ impl Cluster {
             return Ok(CommandOutcome::Done);
         };
 
-        let parts = self.idle_tasks.entry(key).or_default();
-        let confirmed = report.answers.map(|question| question.asked);
-        match report.idle {
-            Some(span) => parts.insert(report.attempt, IdlePart { span, confirmed }),
-            None => parts.remove(&report.attempt),
-        };
-
-        if parts.is_empty() {
-            self.forget_idle(context, account, key);
-        } else {
-            context.put(keys::idle(account, key), &*parts);
-        }
+        self.tasks.record_idleness(context, account, key, report);
 
         if let Some(question) = report.answers {
             self.reclaim_if_confirmed(context, key, question.waiter);
@@ -132,7 +109,7 @@ impl Cluster {
     }
 
     fn reclaim_if_confirmed(&mut self, context: &mut ApplyContext, key: TaskKey, waiter: JobKey) {
-        let Some((task, parts)) = self.task(key).zip(self.idle_tasks.get(&key)) else { return };
+        let Some((task, parts)) = self.task(key).zip(self.tasks.idle_parts(key)) else { return };
         let Some((node, due)) = task.held_by().zip(self.reclaimable_from(task, waiter)) else {
             return;
         };
@@ -157,16 +134,5 @@ impl Cluster {
         self.complete(context, key, None, completion);
         self.record_failure(context, attempt, "");
         context.event(StateEvent::Kill { node, attempt, reason: KillReason::Idle });
-    }
-
-    pub(in crate::state) fn forget_idle(
-        &mut self,
-        context: &mut ApplyContext,
-        account: AccountId,
-        task: TaskKey,
-    ) {
-        if self.idle_tasks.remove(&task).is_some() {
-            context.delete(keys::idle(account, task));
-        }
     }
 }

@@ -1,10 +1,10 @@
 //! Ends the runs of a node that leaves, fails, restarts or is lost (`task-execution.md` §14, §15).
 
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::AttemptEndCause;
 use crate::state::cluster::Cluster;
 use crate::state::records::{AwaitedEnd, ChoreKind, PastOutcome, SubtaskPlace, TaskPlace};
 use crate::state::stored_formats::since;
+use crate::state::subjects::operations::cursors::AttemptEndCause;
 use lote_types::model::{DeallocationOption, NodeKey, RestartCause, TaskKey};
 
 /// The effect of a node change on the node's runs.
@@ -73,7 +73,7 @@ impl Cluster {
         work: AttemptEndCause,
         position: &mut u64,
     ) -> bool {
-        let Some(node) = self.nodes.get(key) else { return true };
+        let Some(node) = self.pools.node(key) else { return true };
         let disposition = RunDisposition::for_work(work, node.requested_deallocation());
 
         // Keep preparation and release tasks running if the node only has scheduling disabled.
@@ -84,7 +84,7 @@ impl Cluster {
         }
         self.end_subtasks_on_node(context, key, work, disposition);
 
-        let Some(node) = self.nodes.get(key) else { return true };
+        let Some(node) = self.pools.node(key) else { return true };
         for task in Self::next_tasks(&node.held, *position, context.budget) {
             if !context.spend() {
                 return false;
@@ -117,7 +117,7 @@ impl Cluster {
         node: NodeKey,
         work: AttemptEndCause,
     ) -> bool {
-        let Some(open) = self.nodes.get(node).map(|node| &node.open_chores) else { return true };
+        let Some(open) = self.pools.node(node).map(|node| &node.open_chores) else { return true };
         let open: Vec<TaskKey> =
             open.iter().take(context.budget.saturating_add(1)).copied().collect();
         for key in open {
@@ -125,7 +125,7 @@ impl Cluster {
                 return false;
             }
 
-            let Some(chore) = self.chores.get(&key) else { continue };
+            let Some(chore) = self.tasks.chore(key) else { continue };
             let job = chore.job;
             let kind = chore.kind;
             if work == AttemptEndCause::Leaving && self.waits_for_reboot(key) {
@@ -150,7 +150,9 @@ impl Cluster {
         work: AttemptEndCause,
         disposition: RunDisposition,
     ) {
-        let Some(subtasks) = self.nodes.get(node).map(|node| node.subtasks.clone()) else { return };
+        let Some(subtasks) = self.pools.node(node).map(|node| node.subtasks.clone()) else {
+            return;
+        };
         for key in subtasks {
             if work == AttemptEndCause::Lost && self.is_copy_awaited(key, node) {
                 self.free_other_machines(context, key);
@@ -166,7 +168,7 @@ impl Cluster {
         key: TaskKey,
         disposition: RunDisposition,
     ) {
-        let Some(subtask) = self.subtasks.get(&key) else { return };
+        let Some(subtask) = self.tasks.subtask(key) else { return };
         let task = subtask.task;
         let is_primary = subtask.number == 0;
 
@@ -193,7 +195,7 @@ impl Cluster {
 
     /// Ends the run of one task or subtask as the loss of its host would.
     pub(super) fn end_lost_run(&mut self, context: &mut ApplyContext, key: TaskKey) {
-        if self.subtasks.contains_key(&key) {
+        if self.tasks.subtask(key).is_some() {
             return self.dispose_of_subtask(context, key, RunDisposition::LOST);
         }
 
@@ -230,7 +232,7 @@ impl Cluster {
             matches!(task.place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
         // Accept no late result from a multi-node task: the result is not valid without the task's
         // other nodes.
-        let accepts_late_result = accepts_late_result && !self.gangs.contains_key(&key);
+        let accepts_late_result = accepts_late_result && !self.tasks.is_gang(key);
         let requeued = is_running
             && (by_user || matches!(task.ending, Some(AwaitedEnd::Requeue | AwaitedEnd::Again)));
 

@@ -4,15 +4,12 @@ use super::attempt_ends::clamp;
 use super::{LatestRun, RunRecordKind};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::records::{AwaitedEnd, RecentTask, TaskPlace};
+use crate::state::events::TaskEventKind;
+use crate::state::records::{AwaitedEnd, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::tasks::task_events::TaskEventKind;
 use lote_types::model::{AttemptOutcome, NodeKey, Producer, TaskKey, Timestamp};
 use lote_types::protocol::host::AttemptReport;
 use std::collections::BTreeMap;
-
-/// Maximum number of recent tasks in a node's record.
-const RECENT_TASKS_MAX: usize = 10;
 
 impl Cluster {
     /// Checks that a task's attempt may still write output: its result would still be accepted, and
@@ -22,7 +19,8 @@ impl Cluster {
         producer: &Producer,
         peer: &str,
     ) -> Result<(), Refusal> {
-        let host = self.nodes.get(producer.node).and_then(|node| self.hosts.get(&node.record.host));
+        let host =
+            self.pools.node(producer.node).and_then(|node| self.hosts.get(&node.record.host));
         let is_node_host = host.is_some_and(|host| host.record.peer == peer);
         let run = self.run_on(producer.node, producer.attempt).filter(LatestRun::accepts_result);
         if is_node_host && run.is_some_and(|run| run.kind == RunRecordKind::Task) {
@@ -39,7 +37,7 @@ impl Cluster {
         reports: &[AttemptReport],
     ) -> Reply {
         context.spend_all(reports.len())?;
-        if !self.nodes.contains_key(node) {
+        if !self.pools.has_node(node) {
             return Err(RefusalCode::NodeNotFound.into());
         }
 
@@ -150,7 +148,7 @@ impl Cluster {
                     .unwrap_or(began.unwrap_or(end.at).min(context.now))
                     .max(task.created);
                 self.undo_past_time(context, key);
-                self.undo_restart(context, key);
+                self.tasks.undo_restart(context, key);
                 self.attempt_ended(context, key, node, Some(started_at), end);
             }
             _ => {}
@@ -166,7 +164,7 @@ impl Cluster {
     }
 
     fn has_slots_to_start(&self, node: NodeKey, slots: u16) -> bool {
-        self.nodes.get(node).is_some_and(|node| {
+        self.pools.node(node).is_some_and(|node| {
             node.load.running_slots.saturating_add(slots.into()) <= u32::from(node.record.slots)
         })
     }
@@ -200,12 +198,7 @@ impl Cluster {
         node: NodeKey,
         task: TaskKey,
     ) {
-        let Some(record) = self.nodes.get_mut(node).map(|node| &mut node.record) else { return };
-        record.tasks_run = record.tasks_run.saturating_add(1);
-        record.recent.push_front(RecentTask { task });
-        record.recent.truncate(RECENT_TASKS_MAX);
-        context.node_rows.insert(node);
-
+        let Some(record) = self.pools.record_task_start(context, node, task) else { return };
         if record.tasks_run == 1 {
             let host = record.host;
             self.record_allocation_use(context, host);

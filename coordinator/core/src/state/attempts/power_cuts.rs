@@ -10,13 +10,13 @@
 //! dependencies that those successes have met.
 
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
-use crate::state::index::IndexedJob;
+use crate::state::events::TaskEventKind;
 use crate::state::records::{JobRecord, TaskPlace, TaskRecord};
 use crate::state::stored_formats::since::POWER_CUTS;
-use crate::state::tasks::task_events::TaskEventKind;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::operations::cursors::{CursorOperation, CursorRecord};
 use lote_types::model::{
     FailureInfo, HostKey, JobKey, JobState, NodeKey, TaskKey, TaskResult, Timestamp,
 };
@@ -92,9 +92,9 @@ impl Cluster {
         let previous = self.task(previous);
         let first_job = previous.map_or(JobKey::default(), |task| task.job);
 
-        let jobs = self.jobs.range(first_job..).filter(|(_, job)| is_exposed(&job.record, since));
-        let tasks = jobs.flat_map(|(key, job)| {
-            job.tasks.after(previous.filter(|task| task.job == *key).map(|task| &task.id))
+        let jobs = self.jobs.range(first_job..).filter(|job| is_exposed(&job.record, since));
+        let tasks = jobs.flat_map(|job| {
+            job.tasks.after(previous.filter(|task| task.job == job.record.key).map(|task| &task.id))
         });
         tasks.map(|(_, task)| task).take(EXAMINED_MAX).collect()
     }
@@ -115,7 +115,7 @@ impl Cluster {
         task.place == TaskPlace::Completed { result: TaskResult::Success }
             && is_recent
             // A borrowed call has stored its result, and its worker has not seen it end.
-            && !self.ran_in.contains_key(&key)
+            && self.tasks.ran_in(key).is_none()
             && nodes.any(|node| self.is_on_host(node, host))
     }
 

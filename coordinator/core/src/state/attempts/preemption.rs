@@ -9,11 +9,11 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::IndexedJob;
 use crate::state::people::borrowers::BorrowerCache;
 use crate::state::records::{AwaitedEnd, JobRecord, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 use std::cmp::Ordering;
 
@@ -194,7 +194,7 @@ impl Cluster {
 
     /// The jobs that may be preempted and have a task on a node.
     pub fn preemptible_jobs(&self) -> impl Iterator<Item = &JobRecord> {
-        let on_nodes = self.accounts.values().flat_map(|account| &account.jobs_on_nodes);
+        let on_nodes = self.jobs.accounts().flat_map(|account| &account.jobs_on_nodes);
         on_nodes
             .filter_map(|job| self.jobs.get(job))
             .filter(|job| job.may_be_preempted())

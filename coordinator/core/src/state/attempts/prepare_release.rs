@@ -10,15 +10,15 @@
 
 use super::attempt_ends::backoff_ms;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
-use crate::state::cluster::{Cluster, LoadError, StateEvent};
+use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
-use crate::state::index::{Deadline, IndexedJob, IndexedNode};
-use crate::state::persistence::keys;
+use crate::state::events::{StateEvent, TaskEventKind};
 use crate::state::pools::nodes::is_broken;
 use crate::state::records::{ChoreKind, ChorePlace, ChoreRecord, HostState, TaskPlace};
 use crate::state::stored_formats::since;
-use crate::state::tasks::task_events::TaskEventKind;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::operations::cursors::{CursorOperation, CursorRecord};
+use crate::state::subjects::pools::indexed_node::IndexedNode;
 use lote_types::model::{
     Attempt, AttemptOutcome, FailureInfo, JobKey, NodeKey, TaskKey, TaskResult, Timestamp,
     may_retry,
@@ -56,7 +56,7 @@ impl Cluster {
 
         let waits = preparation.wait_for_success;
         let chore = job.chores.get(&(ChoreKind::Preparation, node.record.key));
-        let Some(chore) = chore.and_then(|key| self.chores.get(key)) else {
+        let Some(chore) = chore.and_then(|key| self.tasks.chore(*key)) else {
             return PreparationStatus::Needed { waits };
         };
 
@@ -107,7 +107,7 @@ impl Cluster {
     ) {
         let existing_key =
             self.jobs.get(&job).and_then(|job| job.chores.get(&(kind, node))).copied();
-        let Some(node_entry) = self.nodes.get(node) else { return };
+        let Some(node_entry) = self.pools.node(node) else { return };
         let Some(boot) = self.hosts.get(&node_entry.record.host).map(|host| host.record.boot)
         else {
             return;
@@ -119,17 +119,14 @@ impl Cluster {
         let account = node_entry.record.account;
         let node_id = node_entry.record.id.clone();
 
-        let earlier = existing_key.and_then(|key| self.chores.get(&key));
+        let earlier = existing_key.and_then(|key| self.tasks.chore(key));
         let attempt = earlier.map_or(Attempt(0), |chore| chore.attempt);
         // If earlier tasks on this node need a release task, it must still run, even if the
         // repeated preparation fails.
         let owes_release = self.version() >= since::OWED_RELEASE_TASKS
             && earlier.is_some_and(|chore| chore.owes_release);
 
-        let key = existing_key.unwrap_or_else(|| {
-            self.meta.last_task = self.meta.last_task.next();
-            self.meta.last_task
-        });
+        let key = existing_key.unwrap_or_else(|| self.counters.issue_task());
         let record = ChoreRecord {
             key,
             account,
@@ -158,12 +155,11 @@ impl Cluster {
 
     /// Stores the record of a preparation or release task and updates the indexes.
     fn store_chore(&mut self, context: &mut ApplyContext, record: ChoreRecord) {
-        context.put(keys::chore(record.account, record.key), &record);
-        let job = record.job;
-        let node = record.node;
-        self.index_chore(record);
-        context.jobs.insert(job);
-        context.nodes.insert(node);
+        self.jobs.index_chore(&record);
+        self.pools.index_chore(&record, record.is_open());
+        context.jobs.insert(record.job);
+        context.nodes.insert(record.node);
+        self.tasks.store_chore(context, record);
     }
 
     fn change_chore(
@@ -172,7 +168,7 @@ impl Cluster {
         key: TaskKey,
         change: impl FnOnce(&mut ChoreRecord),
     ) {
-        let Some(mut record) = self.chores.get(&key).cloned() else { return };
+        let Some(mut record) = self.tasks.chore(key).cloned() else { return };
         let was_started = record.started.is_some();
         change(&mut record);
 
@@ -190,56 +186,15 @@ impl Cluster {
         key: TaskKey,
         event_kind: TaskEventKind,
     ) {
-        if let Some(chore) = self.chores.get(&key) {
+        if let Some(chore) = self.tasks.chore(key) {
             self.emit_chore_event(context, chore, event_kind);
         }
-    }
-
-    /// Adds a preparation or release task to the indexes, replacing its previous entries.
-    fn index_chore(&mut self, record: ChoreRecord) {
-        let key = record.key;
-        let kind = record.kind;
-        let node = record.node;
-
-        let retry_deadline = |chore: &ChoreRecord| match chore.place {
-            ChorePlace::Waiting { until } => Some((until, Deadline::Retry(chore.key))),
-            _ => None,
-        };
-        if let Some(earlier) = self.chores.get(&key).and_then(retry_deadline) {
-            self.deadlines.remove(&earlier);
-        }
-        self.deadlines.extend(retry_deadline(&record));
-
-        if let Some(job) = self.jobs.get_mut(&record.job) {
-            job.chores.insert((kind, node), key);
-            set(&mut job.open_chores, key, record.is_open());
-            set(&mut job.owed_releases, node, record.owes_release);
-        }
-        if let Some(node) = self.nodes.get_mut(node) {
-            set(&mut node.open_chores, key, record.is_open());
-        }
-
-        self.chores.insert(key, record);
-    }
-
-    /// Loads a stored preparation or release task (chore) into memory.
-    pub(in crate::state) fn load_chore(&mut self, record: ChoreRecord) -> Result<(), LoadError> {
-        if !self.jobs.contains_key(&record.job) {
-            let message = format!(
-                "the job preparation or release task {} belongs to job {}, which is missing",
-                record.key, record.job
-            );
-            return Err(LoadError::Inconsistent(message));
-        }
-
-        self.index_chore(record);
-        Ok(())
     }
 
     /// Applies a node's report to a preparation or release task (chore). The caller has checked
     /// that the attempt is current.
     pub(super) fn report_chore(&mut self, context: &mut ApplyContext, report: &AttemptReport) {
-        let Some(chore) = self.chores.get(&report.attempt.task) else { return };
+        let Some(chore) = self.tasks.chore(report.attempt.task) else { return };
         let key = chore.key;
         let now = context.now;
         let started = report.started.map(|at| at.max(chore.given).min(now)).or(chore.started);
@@ -283,7 +238,7 @@ impl Cluster {
     }
 
     fn chore_failed(&mut self, context: &mut ApplyContext, key: TaskKey, exit_code: i32) {
-        let Some(chore) = self.chores.get(&key) else { return };
+        let Some(chore) = self.tasks.chore(key) else { return };
         let preparation =
             self.jobs.get(&chore.job).and_then(|job| job.record.spec.preparation.as_deref());
         let max_retries = match chore.kind {
@@ -331,7 +286,7 @@ impl Cluster {
                 ChorePlace::Waiting { until } if until <= now
             )
         };
-        let Some(chore) = self.chores.get(&key).filter(is_due) else { return };
+        let Some(chore) = self.tasks.chore(key).filter(is_due) else { return };
 
         let ChoreRecord { job, node, kind, retry_count, last_retry, .. } = *chore;
         self.launch_chore_attempt(context, job, node, kind, retry_count, last_retry);
@@ -344,7 +299,7 @@ impl Cluster {
         exit_code: Option<i32>,
         failure: Option<FailureInfo>,
     ) {
-        let Some(chore) = self.chores.get(&key) else { return };
+        let Some(chore) = self.tasks.chore(key) else { return };
         let job = chore.job;
         let node = chore.node;
         let kind = chore.kind;
@@ -379,7 +334,7 @@ impl Cluster {
     /// unexpectedly. A preparation counts as not run; a release task runs again if the node can
     /// still take work.
     pub(super) fn chore_gone(&mut self, context: &mut ApplyContext, key: TaskKey) {
-        let Some(chore) = self.chores.get(&key).filter(|chore| chore.is_open()) else { return };
+        let Some(chore) = self.tasks.chore(key).filter(|chore| chore.is_open()) else { return };
         let job = chore.job;
         let node = chore.node;
         let kind = chore.kind;
@@ -397,13 +352,13 @@ impl Cluster {
         node: NodeKey,
         ready: bool,
     ) {
-        let Some(node_entry) = self.nodes.get(node) else { return };
+        let Some(node_entry) = self.pools.node(node) else { return };
         let held: Vec<TaskKey> = node_entry.held.iter().collect();
         self.finish_gang_preparation(context, job, node, ready);
 
         let mut launched = Vec::new();
         for key in held {
-            if self.gangs.contains_key(&key) {
+            if self.tasks.is_gang(key) {
                 continue;
             }
 
@@ -440,7 +395,7 @@ impl Cluster {
 
     /// Whether `key` is a job release task on a node that is rebooting.
     pub(super) fn waits_for_reboot(&self, key: TaskKey) -> bool {
-        let release = self.chores.get(&key).filter(|chore| chore.kind == ChoreKind::Release);
+        let release = self.tasks.chore(key).filter(|chore| chore.kind == ChoreKind::Release);
         release.is_some_and(|chore| self.is_rebooting(chore.node))
     }
 
@@ -456,7 +411,7 @@ impl Cluster {
         };
 
         for key in open {
-            let Some(chore) = self.chores.get(&key) else { continue };
+            let Some(chore) = self.tasks.chore(key) else { continue };
             if chore.kind != ChoreKind::Preparation {
                 continue;
             }
@@ -492,7 +447,7 @@ impl Cluster {
     pub(in crate::state) fn begin_releases(&mut self, context: &mut ApplyContext, job: JobKey) {
         let key = CursorKey::Releases(job);
         let owed = self.jobs.get(&job).is_some_and(|job| !job.owed_releases.is_empty());
-        if owed && !self.cursors.contains_key(&key) {
+        if owed && !self.operations.is_unfinished(key) {
             self.advance_cursor(
                 context,
                 CursorRecord { key, position: 0, work: CursorOperation::Release },
@@ -532,7 +487,7 @@ impl Cluster {
             let is_broken = is_broken(record.phase, &record.errors, self.version());
             (record.leaving.is_none() || self.is_rebooting(record.key)) && !is_broken
         };
-        let Some(node) = self.nodes.get(node).filter(can_work) else { return false };
+        let Some(node) = self.pools.node(node).filter(can_work) else { return false };
         self.hosts.get(&node.record.host).is_some_and(|host| host.record.state != HostState::Lost)
     }
 
@@ -543,50 +498,48 @@ impl Cluster {
         context: &mut ApplyContext,
         key: JobKey,
     ) -> bool {
-        while let Some(job) = self.jobs.get_mut(&key) {
-            let Some(first) = job.chores.first_entry() else { return true };
+        while let Some(chore) =
+            self.jobs.get(&key).and_then(|job| job.chores.values().next().copied())
+        {
             if !context.spend() {
                 return false;
             }
 
-            let chore = first.remove();
-            job.open_chores.remove(&chore);
-            let Some(record) = self.chores.remove(&chore) else { continue };
-            job.owed_releases.remove(&record.node);
+            let Some(record) = self.tasks.remove_chore(context, chore) else { break };
+            self.jobs.unindex_chore(&record);
+            self.pools.index_chore(&record, false);
+            self.withdraw_from_node(context, &record);
+        }
+        true
+    }
 
-            let directory = chore_directory(job, &record);
-            if let Some(node) = self.nodes.get_mut(record.node) {
-                node.open_chores.remove(&chore);
-                context.nodes.insert(record.node);
-                if record.is_in_flight() {
-                    let node = record.node;
-                    let attempt = record.attempt_ref();
-                    context.event(StateEvent::Kill { node, attempt, reason: KillReason::Fenced });
-                }
-                if let Some(directory) = directory {
-                    context.event(StateEvent::Clean { node: record.node, directory });
-                }
-            }
-
-            if let ChorePlace::Waiting { until } = record.place {
-                self.deadlines.remove(&(until, Deadline::Retry(chore)));
-            }
-
-            context.delete(keys::chore(record.account, chore));
-            self.forget_container(context, record.account, chore);
+    /// Tells a removed chore's node to kill it, and to delete its directory.
+    fn withdraw_from_node(&self, context: &mut ApplyContext, chore: &ChoreRecord) {
+        let node = chore.node;
+        if !self.pools.has_node(node) {
+            return;
         }
 
-        true
+        context.nodes.insert(node);
+        if chore.is_in_flight() {
+            let attempt = chore.attempt_ref();
+            context.event(StateEvent::Kill { node, attempt, reason: KillReason::Fenced });
+        }
+        if let Some(directory) =
+            self.jobs.get(&chore.job).and_then(|job| chore_directory(job, chore))
+        {
+            context.event(StateEvent::Clean { node, directory });
+        }
     }
 
     /// Looks up a job preparation or release task (chore) by its key.
     pub fn chore(&self, key: TaskKey) -> Option<&ChoreRecord> {
-        self.chores.get(&key)
+        self.tasks.chore(key)
     }
 
     /// All job preparation and release tasks (chores), in the order of their first assignment.
     pub fn all_chores(&self) -> impl Iterator<Item = &ChoreRecord> {
-        self.chores.values()
+        self.tasks.chores()
     }
 
     /// Lists a job's preparation and release task for each node that was given a preparation, in
@@ -617,9 +570,9 @@ impl Cluster {
         };
 
         preparations.filter_map(move |((_, node), key)| {
-            let preparation = self.chores.get(key).filter(|chore| is_latest(*node, chore))?;
+            let preparation = self.tasks.chore(*key).filter(|chore| is_latest(*node, chore))?;
             let release = job.and_then(|job| job.chores.get(&(ChoreKind::Release, *node)));
-            Some((preparation, release.and_then(|key| self.chores.get(key))))
+            Some((preparation, release.and_then(|key| self.tasks.chore(*key))))
         })
     }
 }
@@ -637,12 +590,4 @@ pub(in crate::state) fn chore_directory(
     let job_id = job.record.id.as_str().to_owned();
     let task_id = task_id.as_str().to_owned();
     Some(TaskDirectory { job_id, task_id, task: chore.key })
-}
-
-fn set<K: Ord>(set_membership: &mut std::collections::BTreeSet<K>, key: K, is_member: bool) {
-    if is_member {
-        set_membership.insert(key);
-    } else {
-        set_membership.remove(&key);
-    }
 }

@@ -25,7 +25,7 @@ impl ReadyPool<'_> {
             return None;
         }
 
-        let failed = self.cluster.failed_at(record)?;
+        let failed = self.cluster.tasks.failed_at(record)?;
         let was_quick = failed.since_ms(record.started?) <= QUICK_FAILURE_MS;
         if !was_quick || now.since_ms(failed) >= AVOIDANCE_MS {
             return None;

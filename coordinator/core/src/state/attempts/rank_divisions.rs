@@ -6,31 +6,24 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::{IndexedJob, IndexedNode};
-use crate::state::persistence::keys;
-use crate::state::pools::resources::TakenResources;
 use crate::state::records::{GangRecord, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use crate::state::stored_formats::protocols::RANKS_PROTOCOL;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::pools::indexed_node::IndexedNode;
+use crate::state::subjects::tasks::gangs::TaskPart;
+use crate::state::subjects::usage::claims::TakenResources;
 use lote_types::model::{NodeKey, Ranks, Resources, TaskKey};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// What a divided task has on one of its nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskPart {
-    pub ranks: u32,
-    pub resources: Resources,
-}
 
 impl Cluster {
     /// The task's part on a node, if its latest attempt was divided.
     pub fn part_on(&self, task: TaskKey, node: NodeKey) -> Option<TaskPart> {
-        self.divisions.get(&task)?.get(&node).copied()
+        self.tasks.division(task)?.get(&node).copied()
     }
 
     pub fn is_divided(&self, task: TaskKey) -> bool {
-        self.divisions.contains_key(&task)
+        self.tasks.division(task).is_some()
     }
 
     /// The ranks of a task that may be divided in a pool of machines. Azure's interface can add
@@ -58,8 +51,7 @@ impl Cluster {
         }
 
         self.forget_division(context, key);
-        context.put(keys::division(account, key), &division);
-        self.divisions.insert(key, division);
+        self.tasks.divide(context, account, key, division);
         self.add_gang(context, GangRecord { task: key, job, instances: parts.len() as u16 });
 
         let nodes = self.sort_in_rank_order(key, parts.iter().map(|(node, _)| *node).collect());
@@ -78,17 +70,17 @@ impl Cluster {
         let mut division = BTreeMap::new();
         let mut machines = BTreeSet::new();
         for &(key, ranks) in parts {
-            let node = self.nodes.get(key)?;
+            let node = self.pools.node(key)?;
             let resources = all_ranks.part(&total, ranks);
             let is_other_machine =
-                machines.insert(self.resource_accounting.hosts_of_machine(node.record.host).next());
+                machines.insert(self.hosts.hosts_of_machine(node.record.host).next());
             if ranks == 0 || !is_other_machine || !self.part_fits(job, node, &resources) {
                 return None;
             }
             division.insert(key, TaskPart { ranks, resources });
         }
 
-        let first = self.nodes.get(parts.first()?.0)?;
+        let first = self.pools.node(parts.first()?.0)?;
         let amounts =
             self.amounts_for_parts(job, first, division.values().map(|part| part.resources));
         let fits = (2..=usize::from(all_ranks.machines_max)).contains(&parts.len())
@@ -102,10 +94,11 @@ impl Cluster {
 
     fn part_fits(&self, job: &IndexedJob, node: &IndexedNode, part: &Resources) -> bool {
         let host = node.record.host;
-        let free = self
-            .resource_accounting
-            .total_resources(host)
-            .minus(&self.resource_accounting.taken_on(host, &TakenResources::default()));
+        let free = self.hosts.total_resources(host).minus(&self.usage.taken_on(
+            &self.hosts,
+            host,
+            &TakenResources::default(),
+        ));
 
         part.fit_in(&free)
             && node.load.slots() < node.record.slots.into()

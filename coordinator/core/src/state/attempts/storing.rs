@@ -8,19 +8,18 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::people::usage_ledger::TaskRunTimes;
-use crate::state::persistence::keys;
+use crate::state::collections::task_set::TaskBitSet;
 use crate::state::records::{AwaitedEnd, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use crate::state::stored_formats::protocols::STORING_PROTOCOL;
 use crate::state::stored_formats::since;
-use crate::state::tasks::task_set::TaskBitSet;
-use lote_types::model::{AccountId, AttemptRef, NodeKey, TaskKey, Timestamp};
+use crate::state::subjects::tasks::TaskChange;
+use lote_types::model::{AttemptRef, NodeKey, TaskKey, Timestamp};
 
 impl Cluster {
     /// Whether the task's latest attempt has given up its slots, and only stores its results.
     pub fn is_storing(&self, task: TaskKey) -> bool {
-        self.storing.contains_key(&task)
+        self.tasks.storing_attempt(task).is_some()
     }
 
     /// Whether the task is shown as storing. One that was cancelled or given up since is not.
@@ -48,7 +47,7 @@ impl Cluster {
         let is_suitable_job = self.jobs.get(&task.job).is_some_and(|job| {
             job.record.spec.stored.is_some() && !job.node_requirements(task).is_alone
         });
-        is_suitable_job && !self.gangs.contains_key(&task.key)
+        is_suitable_job && !self.tasks.is_gang(task.key)
     }
 
     pub(in crate::state) fn begin_storing(
@@ -80,31 +79,14 @@ impl Cluster {
     }
 
     fn free_slots(&mut self, context: &mut ApplyContext, node: NodeKey, key: TaskKey) {
-        let Some(task) = self.tasks.get(key).filter(|_| !self.is_storing(key)) else { return };
-        let TaskRecord { account, job, attempt, .. } = *task;
-        let run = TaskRunTimes::from_task(task, task.started);
-
-        let before = self.index_entry(task);
-        self.storing.insert(key, attempt);
-        context.put(keys::storing(account, key), &attempt);
-        let after = self.index_entry(task);
+        let Some(change) = self.tasks.begin_storing(context, key) else { return };
+        let TaskChange { account, job, before, after, run, .. } = change;
 
         self.record_task_usage(context, run, &before, Some(&after));
         self.update_task_indexes(key, job, Some(before), Some(after));
-        self.forget_idle(context, account, key);
+        self.tasks.forget_idle(context, account, key);
         // To the scheduler, the task has left its node.
         self.mark_job_and_nodes(context, job, Some(node), None);
-    }
-
-    pub(in crate::state) fn forget_storing(
-        &mut self,
-        context: &mut ApplyContext,
-        account: AccountId,
-        task: TaskKey,
-    ) {
-        if self.storing.remove(&task).is_some() {
-            context.delete(keys::storing(account, task));
-        }
     }
 }
 

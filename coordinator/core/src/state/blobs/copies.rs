@@ -1,7 +1,6 @@
 //! How many coordinators store each file. A cluster that has fewer stores it on all of them.
 
-use crate::state::{Cluster, ClusterVersion};
-use lote_types::model::AccountId;
+use crate::state::ClusterVersion;
 
 /// The fewest copies with which a file survives the loss of a coordinator.
 pub const REDUNDANT_COPIES: u8 = 2;
@@ -13,16 +12,6 @@ pub fn default_copies(staying: usize, version: ClusterVersion) -> u8 {
         return REDUNDANT_COPIES;
     }
     u8::try_from(staying / 2 + 1).unwrap_or(u8::MAX).max(REDUNDANT_COPIES)
-}
-
-impl Cluster {
-    pub fn default_copies(&self) -> u8 {
-        default_copies(self.staying().count(), self.version())
-    }
-
-    pub fn copies(&self, account: AccountId) -> u8 {
-        self.blobs().requested_copies(account).unwrap_or_else(|| self.default_copies())
-    }
 }
 
 #[cfg(test)]

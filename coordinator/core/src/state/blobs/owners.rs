@@ -4,7 +4,6 @@
 //! These metadata names contain a capital letter, so no request can set them.
 
 use super::{BlobAction, BlobCatalog, BlobContainer, BlockSet, Metadata};
-use crate::state::jobs::results::CONTAINER_PREFIX;
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Owner, Timestamp};
 
@@ -176,3 +175,6 @@ impl BlobCatalog {
         Some((self.container(account, container).ok()?, content.length.saturating_sub(replaced)))
     }
 }
+
+/// The name prefix of the hidden containers that hold results.
+pub const CONTAINER_PREFIX: &str = "#results";

@@ -5,9 +5,10 @@ use super::super::command::CursorKey;
 use super::{Cluster, PreviousState};
 
 pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> {
-    for (key, job) in &cluster.jobs {
-        let is_growing = cluster.cursors.contains_key(&CursorKey::Array(*key));
-        job.arrays.check(cluster, is_growing)?;
+    for job in cluster.jobs.values() {
+        let key = &job.record.key;
+        let is_growing = cluster.operations.is_unfinished(CursorKey::Array(*key));
+        job.arrays.check(&cluster.tasks, is_growing)?;
     }
     Ok(())
 }

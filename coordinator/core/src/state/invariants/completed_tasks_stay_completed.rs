@@ -4,7 +4,8 @@
 
 use super::super::cluster::Cluster;
 use super::super::records::TaskPlace;
-use super::{PreviousState, TaskRecord, TaskSummary, ensure};
+use super::{PreviousState, TaskRecord, TaskSummary};
+use crate::state::subjects::ensure;
 
 pub(super) fn check(
     _: &PreviousState,

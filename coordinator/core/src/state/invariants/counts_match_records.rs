@@ -3,18 +3,14 @@
 //! retries.
 
 use super::super::cluster::Cluster;
-use super::super::index::{
-    Deadline, ManagerTaskStatus, NodeCounts, NodeLoad, OccupancyPhase, VisibleTaskState,
-};
-use super::super::jobs::indexing::counts_as_active;
-use super::super::jobs::job_dependencies::Followers;
-use super::super::jobs::search_index::{JobSearchIndex, end_time};
-use super::super::records::{ChoreKind, ChorePlace, JobTaskCounts};
-use super::super::tasks::task_set::TaskBitSet;
-use super::{Observation, TaskSummary, ensure};
-use crate::state::people::owner_of;
-use crate::state::people::quotas::QueuedCounts;
-use lote_types::model::{AccountId, JobKey, JobState, NodeKey, PoolKey, TaskKey, Timestamp};
+use super::{Observation, TaskSummary};
+use crate::state::collections::task_set::TaskBitSet;
+use crate::state::records::{ChoreKind, Deadline, JobTaskCounts};
+use crate::state::subjects::ensure;
+use crate::state::subjects::jobs::indexed_job::ManagerTaskStatus;
+use crate::state::subjects::pools::indexed_node::NodeLoad;
+use crate::state::subjects::tasks::index_entry::{OccupancyPhase, VisibleTaskState};
+use lote_types::model::{JobKey, NodeKey, TaskKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A job's counts and indexes, for comparison. Tasks are in key order, because the check scans them
@@ -61,10 +57,10 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
     check_job_indexes(cluster, expected.jobs)?;
     check_node_loads(cluster, expected.loads, expected.subtasks)?;
     check_chores(cluster)?;
-    check_retries(cluster, expected.retries)?;
-    check_nodes(cluster)?;
-    check_job_dependents(cluster)?;
-    check_quota_counts(cluster)
+    cluster.tasks.check_retries(expected.retries)?;
+    cluster.pools.check_indexes()?;
+    cluster.jobs.check_followers()?;
+    cluster.jobs.check_accounts(cluster.schedules.records())
 }
 
 impl ExpectedIndexes {
@@ -152,7 +148,8 @@ fn check_job_indexes(
     cluster: &Cluster,
     mut jobs: BTreeMap<JobKey, JobIndexes>,
 ) -> Result<(), String> {
-    for (key, job) in &cluster.jobs {
+    for job in cluster.jobs.values() {
+        let key = &job.record.key;
         let expected = jobs.remove(key).unwrap_or_default();
         let mut tasks: Vec<TaskKey> = job.tasks.iter().map(|(_, task)| task).collect();
         tasks.sort_unstable();
@@ -171,7 +168,7 @@ fn check_job_indexes(
         ensure(actual == expected, || {
             format!("job {key} has {actual:?}, its tasks give {expected:?}")
         })?;
-        ensure(job.queued.as_deref() == cluster.queue_entry(job).as_ref(), || {
+        ensure(job.queued.as_deref() == job.expected_queue_entry(&cluster.tasks).as_ref(), || {
             format!("job {key} is queued as {:?}", job.queued)
         })?;
     }
@@ -183,7 +180,7 @@ fn check_node_loads(
     mut loads: BTreeMap<NodeKey, (NodeLoad, TaskBitSet)>,
     mut subtasks: BTreeMap<NodeKey, BTreeSet<TaskKey>>,
 ) -> Result<(), String> {
-    for node in cluster.nodes.values() {
+    for node in cluster.pools.nodes() {
         let key = &node.record.key;
         let expected = loads.remove(key).unwrap_or_default();
         let open = subtasks.remove(key).unwrap_or_default();
@@ -197,28 +194,6 @@ fn check_node_loads(
     }
     ensure(loads.is_empty(), || format!("tasks held by nodes that do not exist: {loads:?}"))?;
     ensure(subtasks.is_empty(), || format!("subtasks on nodes that do not exist: {subtasks:?}"))
-}
-
-/// Checks the deadlines of retries. `expected_retries` holds those of the tasks; this function adds
-/// those of the job preparation and release tasks.
-fn check_retries(
-    cluster: &Cluster,
-    mut expected_retries: BTreeSet<(Timestamp, Deadline)>,
-) -> Result<(), String> {
-    expected_retries.extend(cluster.all_chores().filter_map(|chore| match chore.place {
-        ChorePlace::Waiting { until } => Some((until, Deadline::Retry(chore.key))),
-        _ => None,
-    }));
-
-    let retries: BTreeSet<_> = cluster
-        .deadlines
-        .iter()
-        .filter(|(_, deadline)| matches!(deadline, Deadline::Retry(_)))
-        .copied()
-        .collect();
-    ensure(retries == expected_retries, || {
-        format!("retries due {retries:?}, tasks give {expected_retries:?}")
-    })
 }
 
 /// Checks the indexes of job preparation and release tasks, per job and per node.
@@ -237,7 +212,8 @@ fn check_chores(cluster: &Cluster) -> Result<(), String> {
         }
     }
 
-    for (key, job) in &cluster.jobs {
+    for job in cluster.jobs.values() {
+        let key = &job.record.key;
         let chores = (*job.chores).clone();
         let open = (*job.open_chores).clone();
         let actual = JobChoreIndexes { chores, open, owed: (*job.owed_releases).clone() };
@@ -248,7 +224,7 @@ fn check_chores(cluster: &Cluster) -> Result<(), String> {
     }
     ensure(by_job.is_empty(), || format!("chores of jobs that do not exist: {by_job:?}"))?;
 
-    for node in cluster.nodes.values() {
+    for node in cluster.pools.nodes() {
         let key = &node.record.key;
         let expected = by_node.remove(key).unwrap_or_default();
         ensure(node.open_chores == expected, || {
@@ -268,94 +244,4 @@ fn count_task(counts: &mut JobTaskCounts, task: &TaskSummary) {
     };
     *tasks += 1;
     *total_slots += slots;
-}
-
-fn check_nodes(cluster: &Cluster) -> Result<(), String> {
-    let mut pools: BTreeMap<PoolKey, (NodeCounts, [u32; 2], BTreeSet<NodeKey>)> = BTreeMap::new();
-    for node in cluster.all_nodes() {
-        let (counts, leaving, nodes) = pools.entry(node.pool).or_default();
-        counts.adjust(node.dedicated, node.state, 1);
-        leaving[usize::from(!node.dedicated)] +=
-            u32::from(node.leaving.is_some() && !cluster.has_transition(node.key));
-        nodes.insert(node.key);
-    }
-
-    for (key, pool) in &cluster.pools {
-        let expected = pools.remove(key).unwrap_or_default();
-        let actual = (pool.counts, pool.leaving, pool.nodes.clone());
-        ensure(actual == expected, || {
-            format!("pool {key} has {actual:?}, its nodes give {expected:?}")
-        })?;
-        let listed: BTreeSet<_> = pool.in_order.values().copied().collect();
-        ensure(listed == pool.nodes, || {
-            format!("pool {key} lists {listed:?} of {:?}", pool.nodes)
-        })?;
-    }
-    ensure(pools.is_empty(), || format!("nodes of pools that do not exist: {pools:?}"))
-}
-
-/// Checks the index of dependencies between jobs.
-fn check_job_dependents(cluster: &Cluster) -> Result<(), String> {
-    let mut expected = Followers::default();
-    cluster.all_jobs().for_each(|job| expected.insert(job));
-    let actual = &cluster.job_dependents;
-    let expected = &expected;
-    ensure(actual == expected, || format!("{actual:?} wait, by their records {expected:?}"))
-}
-
-fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
-    let mut active: BTreeMap<AccountId, u32> = BTreeMap::new();
-    for job in cluster.all_jobs().filter(|job| counts_as_active(job)) {
-        *active.entry(job.account).or_default() += 1;
-    }
-    for schedule in
-        cluster.schedules.values().filter(|schedule| schedule.record.counts_towards_quota())
-    {
-        *active.entry(schedule.record.account).or_default() += 1;
-    }
-
-    for (id, account) in &cluster.accounts {
-        let expected = active.remove(id).unwrap_or_default();
-
-        let by_end = [false, true].map(|are_completed| {
-            let jobs = account.jobs.values().filter(|key| {
-                cluster
-                    .job(**key)
-                    .is_some_and(|job| (job.state == JobState::Completed) == are_completed)
-            });
-            jobs.copied().collect::<BTreeSet<_>>()
-        });
-        ensure(account.jobs_by_end == by_end, || {
-            format!("the jobs of account {id} by their ends")
-        })?;
-
-        let mut search_index = JobSearchIndex::default();
-        for job in account.jobs.values().filter_map(|key| cluster.jobs.get(key)) {
-            search_index.update(&job.record, &job.owner, None, Some(end_time(&job.record)));
-        }
-        ensure(account.search_index == search_index, || {
-            format!("the groups of the jobs of account {id}")
-        })?;
-
-        let mut queued: BTreeMap<_, QueuedCounts> = BTreeMap::new();
-        let jobs = account.jobs.values().filter_map(|key| cluster.jobs.get(key));
-        let schedules = cluster.schedules(*id, None).map(|item| {
-            (owner_of(&item.spec.job), QueuedCounts::for_schedule(item.counts_towards_quota()))
-        });
-        for (owner, item) in jobs.map(|job| (job.owner.clone(), job.queued())).chain(schedules) {
-            if let Some(owner) = owner.filter(|_| item != QueuedCounts::default()) {
-                let sum = queued.entry(owner).or_default();
-                *sum = QueuedCounts { jobs: sum.jobs + item.jobs, tasks: sum.tasks + item.tasks };
-            }
-        }
-        ensure(account.queued == queued, || {
-            format!("account {id} counts {:?}, has {queued:?}", account.queued)
-        })?;
-
-        let actual = account.jobs_active;
-        ensure(actual == expected, || {
-            format!("account {id} counts {actual} active jobs, has {expected}")
-        })?;
-    }
-    Ok(())
 }

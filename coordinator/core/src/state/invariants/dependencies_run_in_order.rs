@@ -1,7 +1,8 @@
 //! Checks that a task in the state `Dependent` has an unsatisfied dependency, and that an assigned
 //! task has no such dependency.
 
-use super::{Cluster, PreviousState, TaskPlace, TaskRecord, TaskSummary, ensure};
+use super::{Cluster, PreviousState, TaskPlace, TaskRecord, TaskSummary};
+use crate::state::subjects::ensure;
 
 pub(super) fn check(
     _: &PreviousState,

@@ -3,7 +3,8 @@
 
 use super::super::query::WaitReason;
 use super::super::records::TaskPlace;
-use super::{Observation, ensure};
+use super::Observation;
+use crate::state::subjects::ensure;
 use lote_types::model::TaskState;
 
 pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result<(), String> {

@@ -8,11 +8,13 @@
 
 use super::super::cluster::Cluster;
 use super::super::records::{SubtaskPlace, SubtaskRecord, TaskPlace};
-use super::{PreviousState, ensure};
+use super::PreviousState;
+use crate::state::subjects::ensure;
 use std::collections::BTreeSet;
 
 pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> {
-    for (key, gang) in &cluster.gangs {
+    for gang in cluster.tasks.gangs() {
+        let key = &gang.record.task;
         let task =
             cluster.task(*key).ok_or_else(|| format!("task {key} has nodes and is not there"))?;
         let key = *key;
@@ -63,7 +65,7 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
         })?;
     }
 
-    for (key, parts) in &cluster.divisions {
+    for (key, parts) in cluster.tasks.divisions() {
         let nodes: BTreeSet<_> = cluster.subtasks_of(*key).map(|subtask| subtask.node).collect();
         ensure(parts.keys().eq(&nodes), || {
             format!("task {key} has the nodes {nodes:?} and the parts {parts:?}")

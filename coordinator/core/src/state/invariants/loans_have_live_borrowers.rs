@@ -4,7 +4,8 @@
 //! Not a violation: the loans of an ended attempt, while a multi-step operation is returning them.
 
 use super::super::command::CursorKey;
-use super::{Cluster, PreviousState, TaskRecord, TaskSummary, ensure};
+use super::{Cluster, PreviousState, TaskRecord, TaskSummary};
+use crate::state::subjects::ensure;
 
 pub(super) fn check(
     _: &PreviousState,
@@ -20,6 +21,6 @@ pub(super) fn check(
     })?;
 
     let is_live = cluster.is_warm(borrower) && cluster.run(borrower).is_some_and(|run| run.is_held);
-    let is_returning = cluster.cursors.contains_key(&CursorKey::Loans(task.job));
+    let is_returning = cluster.operations.is_unfinished(CursorKey::Loans(task.job));
     ensure(is_live || is_returning, || format!("task {key} is lent to {borrower}, which has ended"))
 }

@@ -4,8 +4,10 @@
 //! tokens stay within their limits.
 
 use super::super::cluster::Cluster;
-use super::super::members::{COORDINATORS_MAX, MEMBERS_MAX, TOKENS_MAX};
-use super::{PreviousState, ensure};
+use super::PreviousState;
+use crate::state::members::{COORDINATORS_MAX, MEMBERS_MAX};
+use crate::state::subjects::ensure;
+use crate::state::subjects::members::join_tokens::TOKENS_MAX;
 use lote_types::model::MemberRole;
 use std::collections::BTreeSet;
 
@@ -26,7 +28,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
         ensure(used_numbers.insert(number), || {
             format!("number {number} is given twice, to {peer} as well")
         })?;
-        let last = cluster.membership.last_member;
+        let last = cluster.members.last_number();
         ensure(number <= last, || format!("{peer} has number {number}, the last given is {last}"))?;
 
         match before.member_numbers.get(peer) {

@@ -5,7 +5,8 @@
 //! Not a violation: an attempt of a *deleted* task that its node has not ended yet; a task added
 //! under the same name is another task.
 
-use super::{Observation, ensure};
+use super::Observation;
+use crate::state::subjects::ensure;
 use lote_types::model::{NodeKey, TaskKey};
 use std::collections::BTreeMap;
 

@@ -4,7 +4,8 @@
 
 use super::super::cluster::Cluster;
 use super::super::records::{ChoreKind, ChorePlace, TaskPlace};
-use super::{PreviousState, ensure};
+use super::PreviousState;
+use crate::state::subjects::ensure;
 use lote_types::model::{JobKey, NodeKey, TaskResult};
 use std::collections::BTreeMap;
 

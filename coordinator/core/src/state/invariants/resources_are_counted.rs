@@ -3,11 +3,11 @@
 //! match the failed tasks.
 
 use super::super::cluster::Cluster;
-use super::super::records::AwaitedEnd;
-use super::{PreviousState, ensure};
+use super::PreviousState;
+use crate::state::subjects::ensure;
 
 pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), String> {
-    let actual = &cluster.resource_accounting.taken;
+    let actual = cluster.usage.taken();
     let expected = cluster.taken_from_records();
     ensure(*actual == expected, || format!("{actual:?} is taken, by the tasks {expected:?}"))?;
 
@@ -17,22 +17,16 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
         format!("people have {actual_by_user:?}, by the tasks {expected:?}")
     })?;
 
-    // A mark that outlived its attempt would stay for ever, or let a command run uncounted.
-    for (key, attempt) in &cluster.storing {
-        let is_current = cluster.task(*key).is_some_and(|task| {
-            task.attempt == *attempt
-                && (task.held_by().is_some() || task.ending == Some(AwaitedEnd::Lost))
-        });
-        ensure(is_current, || format!("task {key} is marked as storing after its attempt"))?;
-    }
+    cluster.tasks.check_attempts()?;
 
     // Check this only in tests that check after every command. Elsewhere a restarted worker may
     // report a smaller machine.
     if before.every_step
-        && let Some(host) = cluster.hosts.keys().find(|host| cluster.is_overcommitted(**host))
+        && let Some(host) =
+            cluster.hosts().map(|host| host.key).find(|host| cluster.is_overcommitted(*host))
     {
         return Err(format!("the machine of host {host} is promised twice: {actual:?}"));
     }
 
-    cluster.check_failures()
+    cluster.jobs.check_failures(&cluster.tasks)
 }

@@ -8,7 +8,8 @@
 
 use super::super::attempts::assign::held_slots_max;
 use super::super::records::{SubtaskPlace, TaskPlace};
-use super::{Observation, ensure};
+use super::Observation;
+use crate::state::subjects::ensure;
 use lote_types::model::NodeKey;
 use std::collections::BTreeMap;
 

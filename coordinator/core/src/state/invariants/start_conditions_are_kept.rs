@@ -5,14 +5,15 @@
 
 use super::super::command::CursorKey;
 use super::super::jobs::task_start_conditions::TaskGate;
-use super::{Cluster, PreviousState, TaskPlace, TaskRecord, TaskSummary, ensure};
+use super::{Cluster, PreviousState, TaskPlace, TaskRecord, TaskSummary};
+use crate::state::subjects::ensure;
 use lote_types::model::JobState;
 use lote_types::spec::IfNever;
 
 pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> {
     for job in cluster.all_jobs().filter(|job| job.takes_tasks().is_ok()) {
         let Some(start) = job.spec.start.as_deref() else { continue };
-        let has_cursor = |cursor: CursorKey| cluster.cursors.contains_key(&cursor);
+        let has_cursor = |cursor: CursorKey| cluster.operations.is_unfinished(cursor);
         let describe =
             |fault: &str| format!("job {} is {:?} with {start:?}: {fault}", job.key, job.state);
 
@@ -42,7 +43,7 @@ pub(super) fn check_task(
     let Some(job) = cluster.jobs.get(&task.job) else { return Ok(()) };
     let Some(start) = job.record.spec.start.as_deref() else { return Ok(()) };
     if job.record.takes_tasks().is_err()
-        || cluster.cursors.contains_key(&CursorKey::Gates(task.job))
+        || cluster.operations.is_unfinished(CursorKey::Gates(task.job))
     {
         return Ok(());
     }

@@ -2,7 +2,8 @@
 //! (`jobs-and-tasks.md` §3.1). The same holds while the job is disabled.
 
 use super::super::records::TaskPlace;
-use super::{Observation, ensure};
+use super::Observation;
+use crate::state::subjects::ensure;
 use lote_types::model::{JobKey, JobState};
 use std::collections::BTreeMap;
 

@@ -3,7 +3,8 @@
 //! before it starts. These rules no longer apply once an operator has set the time back.
 
 use super::super::cluster::Cluster;
-use super::{PreviousState, TaskRecord, TaskSummary, ensure};
+use super::{PreviousState, TaskRecord, TaskSummary};
+use crate::state::subjects::ensure;
 
 pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), String> {
     if cluster.clock_offset_ms() != 0 {

@@ -4,10 +4,10 @@ use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::index::IndexedJob;
 use crate::state::persistence::spec_rows::ScheduleRowChange;
 use crate::state::reply::{Refusal, RefusalCode};
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
 use lote_types::model::{AccountId, FailureInfo, JobKey, JobState, PoolId, PoolState, ScheduleKey};
 use lote_types::spec::{AutoPool, JobSpec, PoolLifetime, PoolSpec};
 
@@ -156,9 +156,9 @@ impl Cluster {
         key: ScheduleKey,
         pool: Option<PoolId>,
     ) {
-        let Some(schedule) = self.schedules.get_mut(&key) else { return };
-        schedule.record.shared_pool = pool;
-        schedule.store(context, ScheduleRowChange::SharedPool);
+        let rows = ScheduleRowChange::SharedPool;
+        self.schedules
+            .change(context, key, rows, &mut self.jobs, |schedule| schedule.shared_pool = pool);
     }
 
     /// Deletes the job's auto pool unless `keepAlive` is set. A schedule's shared pool is deleted

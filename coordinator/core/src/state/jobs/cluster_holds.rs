@@ -8,19 +8,15 @@
 //! job exactly as it was stored.
 
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
 use crate::state::records::JobRecord;
 use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::subjects::operations::cursors::{CursorOperation, CursorRecord};
 use lote_types::model::{HostKey, JobKey};
 use lote_types::spec::{ClusterHold, StartConditions};
 
 impl JobRecord {
-    pub fn cluster_hold(&self) -> Option<ClusterHold> {
-        self.spec.start.as_ref()?.cluster_hold
-    }
-
     pub fn is_held_after_restore(&self) -> bool {
         self.cluster_hold() == Some(ClusterHold::Restored)
     }
@@ -37,8 +33,7 @@ impl Cluster {
 
     /// The jobs whose tasks or results wait because the cluster holds them.
     pub fn jobs_held_by_cluster(&self) -> impl Iterator<Item = &JobRecord> {
-        let jobs = self.cluster_holds.iter().filter_map(|key| self.job(*key));
-        jobs.filter(|job| {
+        self.jobs.held_by_cluster().filter(|job| {
             job.takes_tasks().is_ok() || (job.is_held_after_restore() && self.has_work_left(job))
         })
     }
@@ -127,19 +122,5 @@ impl Cluster {
         }
 
         true
-    }
-
-    pub(super) fn index_cluster_hold(&mut self, key: JobKey) {
-        if self.job(key).and_then(JobRecord::cluster_hold).is_some() {
-            self.cluster_holds.insert(key);
-        } else {
-            self.cluster_holds.remove(&key);
-        }
-    }
-
-    /// Builds the index once all jobs are loaded.
-    pub(in crate::state) fn index_cluster_holds(&mut self) {
-        self.cluster_holds =
-            self.all_jobs().filter(|job| job.cluster_hold().is_some()).map(|job| job.key).collect();
     }
 }

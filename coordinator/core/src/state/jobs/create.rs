@@ -7,10 +7,10 @@ use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::command::{FirstTasks, JobWithTasks};
-use crate::state::index::IndexedJob;
-use crate::state::people::owner_of;
+use crate::state::records::owner_of;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
 use crate::state::tasks::check_task_count;
 use lote_types::model::{AwaitedJob, DisableTasks, JobId, JobKey, TaskKey};
 use lote_types::spec::{IfNever, JobSpec, StartConditions};
@@ -58,7 +58,7 @@ impl Cluster {
 
         let mut checked = Vec::new();
         let mut new_jobs = Vec::new();
-        let mut key = self.meta.last_job;
+        let mut key = self.counters.last_job();
         let mut task_count = 0;
         for job in jobs {
             key = key.next();
@@ -191,7 +191,8 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::command::{Action, SteppedRange, TaskArray};
+    use crate::state::command::Action;
+    use crate::state::command::{SteppedRange, TaskArray};
     use crate::state::testing::*;
     use lote_types::model::*;
 

@@ -3,8 +3,6 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::persistence::keys;
-use crate::state::records::JobRecord;
 use crate::state::stored_formats::since;
 use lote_types::model::{JobKey, Timestamp};
 
@@ -21,20 +19,12 @@ impl Cluster {
             && job.may_start()
             && context.version >= since::ELIGIBLE_TIMES
         {
-            let now = context.now;
-            context.put(keys::eligible(job.record.account, key), &now);
-            self.eligible_since.insert(key, now);
-        }
-    }
-
-    pub(super) fn remove_eligible_time(&mut self, context: &mut ApplyContext, job: &JobRecord) {
-        if self.eligible_since.remove(&job.key).is_some() {
-            context.delete(keys::eligible(job.account, job.key));
+            self.jobs.mark_eligible(context, key);
         }
     }
 
     /// When the job became eligible; `None` if it was so at its submission, or has never been.
     pub fn eligible_since(&self, job: JobKey) -> Option<Timestamp> {
-        self.eligible_since.get(&job).copied()
+        self.jobs.eligible_since(job)
     }
 }

@@ -58,7 +58,7 @@ impl Cluster {
 
         let has_tasks_left = job.counts.active + job.counts.running > 0;
         // A terminated job gets no further tasks of its array, and a retry could not run those.
-        let has_all_tasks = !self.cursors.contains_key(&CursorKey::Array(key));
+        let has_all_tasks = !self.operations.is_unfinished(CursorKey::Array(key));
         if job.takes_tasks().is_err() || !has_tasks_left || !has_all_tasks {
             return false;
         }
@@ -72,7 +72,8 @@ impl Cluster {
 mod tests {
     use super::*;
     use crate::state::Action;
-    use crate::state::command::{FirstTasks, JobWithTasks, SteppedRange, TaskAdd, TaskArray};
+    use crate::state::command::{FirstTasks, SteppedRange, TaskArray};
+    use crate::state::command::{JobWithTasks, TaskAdd};
     use crate::state::invariants::InvariantChecker;
     use crate::state::testing::*;
     use lote_types::model::{AllTasksAction, JobState};

@@ -3,45 +3,12 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::stored_formats::since;
-use lote_types::model::{HostChoice, JobKey, Timestamp};
-use lote_types::spec::JobSpec;
+use crate::state::subjects::jobs::indexed_job::{ENABLE_AT_PROPERTY, IndexedJob};
+use crate::state::subjects::pools::indexed_node::IndexedNode;
+use lote_types::model::JobKey;
 use serde_json::Value;
-
-const HOSTS_PROPERTY: &str = "hosts";
-const ENABLE_AT_PROPERTY: &str = "enableAt";
-
-/// A job's allowed hosts and automatic start time. Parsed from the spec once, because the
-/// dispatcher needs them for each task.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::state) struct JobHostsAndStart {
-    pub hosts: Option<Box<HostChoice>>,
-    /// When to enable the job, if it is disabled at that time.
-    pub enable_at: Option<Timestamp>,
-}
-
-impl JobHostsAndStart {
-    pub fn from_spec(spec: &JobSpec) -> JobHostsAndStart {
-        let enable_at = spec.others.get::<String>(ENABLE_AT_PROPERTY);
-        JobHostsAndStart {
-            hosts: spec.others.get(HOSTS_PROPERTY),
-            enable_at: enable_at.and_then(|enable_at| Timestamp::parse(&enable_at)),
-        }
-    }
-
-    pub fn chooses_hosts(&self) -> bool {
-        self.hosts.is_some()
-    }
-}
-
-impl IndexedJob {
-    /// The hosts that the job may use; `None` if it may use all.
-    pub fn host_choice(&self) -> Option<&HostChoice> {
-        self.hosts_and_start.hosts.as_deref()
-    }
-}
 
 impl Cluster {
     /// Whether the node is on a host that the job may use.
@@ -88,30 +55,23 @@ impl Cluster {
 
     /// Parses a job's host choice and start time again after its spec has changed.
     pub(super) fn refresh_hosts_and_start(&mut self, context: &mut ApplyContext, key: JobKey) {
-        let Some(job) = self.jobs.get(&key) else { return };
-        let parsed = JobHostsAndStart::from_spec(&job.record.spec);
-        if parsed == job.hosts_and_start {
-            return;
+        if self.jobs.refresh_hosts_and_start(key) {
+            context.dispatch.extend(self.pool_of(key));
         }
-
-        let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
-        context.dispatch.extend(pool.map(|pool| pool.key));
-        self.change_indexed_job(key, |job| job.hosts_and_start = parsed);
     }
 
     /// Clears the start time of a job that was enabled, so that it stays disabled if it is disabled
     /// later.
     pub(super) fn clear_enable_at(&mut self, context: &mut ApplyContext, key: JobKey) {
         let is_supported = self.version() >= since::START_TIMES;
-        let job = self
-            .jobs
-            .get_mut(&key)
-            .filter(|job| is_supported && job.hosts_and_start.enable_at.is_some());
-        let Some(job) = job else { return };
-
-        job.record.spec_mut().others.set(ENABLE_AT_PROPERTY, Value::Null);
-        job.store(context, JobRowChange::Description);
-        self.refresh_hosts_and_start(context, key);
+        if is_supported
+            && self.jobs.get(&key).is_some_and(|job| job.hosts_and_start.enable_at.is_some())
+        {
+            self.jobs.change(context, key, JobRowChange::Description, |job| {
+                job.spec_mut().others.set(ENABLE_AT_PROPERTY, Value::Null);
+            });
+            self.refresh_hosts_and_start(context, key);
+        }
     }
 }
 

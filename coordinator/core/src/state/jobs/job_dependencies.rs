@@ -18,6 +18,7 @@ use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::followers::Interest;
 use crate::state::{JobFilter, NOT_ENDED};
 use lote_types::model::{
     AFTER_VARIABLE, AwaitedJob, DisableTasks, EnvironmentSetting, JobEnd, JobId, JobKey, JobState,
@@ -32,56 +33,6 @@ use std::collections::BTreeSet;
 pub const AWAITED_MAX: usize = 100;
 /// The terminate reason of a job whose dependencies can no longer be met.
 pub(super) const REASON_SKIPPED: &str = "JobDependencyFailed";
-
-/// The changes of an awaited job that a dependent job is notified of. Every variant includes the
-/// end of the awaited job.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Interest {
-    End,
-    Start,
-    EachTask,
-    Task(TaskId),
-}
-
-/// Maps each awaited job to its dependent jobs (followers). Sorted by `Interest`, so that a task's
-/// end visits only the affected jobs.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::state) struct Followers(BTreeSet<(JobKey, Interest, JobKey)>);
-
-impl Followers {
-    fn entries(job: &JobRecord) -> impl Iterator<Item = (JobKey, Interest, JobKey)> {
-        let unmet =
-            job.spec.start.iter().flat_map(|start| start.unmet()).filter_map(|dependency| {
-                let interest = match (&dependency.task, dependency.until) {
-                    (Some(task), _) => Interest::Task(task.clone()),
-                    (None, DependencyEvent::Started) => Interest::Start,
-                    (None, DependencyEvent::Each) => Interest::EachTask,
-                    (None, _) => Interest::End,
-                };
-                Some((dependency.found?, interest, job.key))
-            });
-        job.awaited.iter().map(|other| (other.job, Interest::End, job.key)).chain(unmet)
-    }
-
-    pub fn insert(&mut self, job: &JobRecord) {
-        self.0.extend(Followers::entries(job));
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns all jobs that wait for `job`.
-    pub fn waiting_for(&self, job: JobKey) -> BTreeSet<JobKey> {
-        let entries = self.0.range((job, Interest::End, JobKey(0))..);
-        entries.take_while(|(other, ..)| *other == job).map(|(.., follower)| *follower).collect()
-    }
-
-    fn with_interest(&self, job: JobKey, interest: Interest) -> impl Iterator<Item = JobKey> {
-        let range = (job, interest.clone(), JobKey(0))..=(job, interest, JobKey(u32::MAX));
-        self.0.range(range).map(|(.., follower)| *follower)
-    }
-}
 
 impl JobRecord {
     /// The ids or numbers of the jobs whose end this job has waited for. A dependency that is met
@@ -299,24 +250,7 @@ impl Cluster {
             return;
         }
 
-        self.unindex_follower(key);
-        let Some(job) = self.jobs.get_mut(&key) else { return };
-        job.record.awaited = awaited;
-        job.store(context, JobRowChange::Awaited);
-        self.index_follower(key);
-    }
-
-    pub(super) fn index_follower(&mut self, key: JobKey) {
-        if let Some(job) = self.jobs.get(&key) {
-            self.job_dependents.insert(&job.record);
-        }
-    }
-
-    pub(super) fn unindex_follower(&mut self, key: JobKey) {
-        for entry in self.jobs.get(&key).into_iter().flat_map(|job| Followers::entries(&job.record))
-        {
-            self.job_dependents.0.remove(&entry);
-        }
+        self.jobs.change(context, key, JobRowChange::Awaited, |job| job.awaited = awaited);
     }
 
     /// Returns `job` and, if it is a retry, the original job. A change of `job` affects the jobs
@@ -329,15 +263,19 @@ impl Cluster {
     /// changed.
     pub(in crate::state) fn notify_of_job_end(&self, context: &mut ApplyContext, job: JobKey) {
         for job in self.job_and_original(job) {
-            context.jobs.extend(self.job_dependents.waiting_for(job));
-            context.gated_jobs.extend(self.job_dependents.with_interest(job, Interest::EachTask));
+            self.notify_followers(context, job);
         }
+    }
+
+    pub(super) fn notify_followers(&self, context: &mut ApplyContext, job: JobKey) {
+        context.jobs.extend(self.jobs.followers().waiting_for(job));
+        context.gated_jobs.extend(self.jobs.followers().with_interest(job, Interest::EachTask));
     }
 
     /// Once `job` has no waiting task left, marks the jobs that wait for its start for a recheck.
     pub(in crate::state) fn notify_of_job_start(&self, context: &mut ApplyContext, job: JobKey) {
         if self.job(job).is_some_and(|job| self.latest_counts(job).active == 0) {
-            context.jobs.extend(self.job_dependents.with_interest(job, Interest::Start));
+            context.jobs.extend(self.jobs.followers().with_interest(job, Interest::Start));
         }
     }
 
@@ -349,9 +287,11 @@ impl Cluster {
         id: &TaskId,
     ) {
         for job in self.job_and_original(job) {
-            context.jobs.extend(self.job_dependents.with_interest(job, Interest::Task(id.clone())));
+            context
+                .jobs
+                .extend(self.jobs.followers().with_interest(job, Interest::Task(id.clone())));
             self.notify_of_job_start(context, job);
-            for follower in self.job_dependents.with_interest(job, Interest::EachTask) {
+            for follower in self.jobs.followers().with_interest(job, Interest::EachTask) {
                 let open_job =
                     self.jobs.get(&follower).filter(|job| job.record.takes_tasks().is_ok());
                 match open_job.and_then(|job| job.tasks.get(id)) {
@@ -392,7 +332,7 @@ impl Cluster {
             // earlier job of the same name remains.
             _ if dependency.on == DependencyTarget::Singleton => None,
             // The awaited job does not exist yet, because the command being validated creates it.
-            _ if awaited_job > self.meta.last_job => None,
+            _ if awaited_job > self.counters.last_job() => None,
             (Some(task), until) => self.task_verdict(awaited_job, task, until),
             (None, DependencyEvent::Each) => {
                 self.job_verdict(awaited_job, DependencyEvent::Succeeded).filter(|is_met| *is_met)
@@ -410,7 +350,7 @@ impl Cluster {
 
         let counts = self.latest_counts(job);
         if self.runs(key).any(|run| run.state != JobState::Completed) {
-            let has_all_tasks = !self.cursors.contains_key(&CursorKey::Array(key));
+            let has_all_tasks = !self.operations.is_unfinished(CursorKey::Array(key));
             let has_started =
                 has_all_tasks && counts.active == 0 && counts.running + counts.completed() > 0;
             return (until == DependencyEvent::Started && has_started).then_some(true);
@@ -563,16 +503,20 @@ impl Cluster {
         key: JobKey,
         lines: &[String],
     ) {
-        let Some(job) = self.jobs.get_mut(&key).filter(|_| !lines.is_empty()) else { return };
-
-        let environment = &mut job.record.spec_mut().environment;
-        let value = lines.join("\n");
-        match environment.iter_mut().find(|setting| setting.name == AFTER_VARIABLE) {
-            Some(setting) => setting.value = format!("{}\n{value}", setting.value),
-            None => environment.push(EnvironmentSetting { name: AFTER_VARIABLE.to_owned(), value }),
+        if lines.is_empty() {
+            return;
         }
 
-        job.store(context, JobRowChange::Description);
+        let value = lines.join("\n");
+        self.jobs.change(context, key, JobRowChange::Description, |job| {
+            let environment = &mut job.spec_mut().environment;
+            match environment.iter_mut().find(|setting| setting.name == AFTER_VARIABLE) {
+                Some(setting) => setting.value = format!("{}\n{value}", setting.value),
+                None => {
+                    environment.push(EnvironmentSetting { name: AFTER_VARIABLE.to_owned(), value })
+                }
+            }
+        });
     }
 
     /// Rechecks a disabled job whose record has awaited jobs: enables it if all ended as required,
@@ -622,8 +566,9 @@ fn blocks_singleton(job: &JobRecord) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use crate::state::command::Action;
     use crate::state::testing::*;
-    use crate::state::{Action, ClusterVersion, RefusalCode, Reply};
+    use crate::state::{ClusterVersion, RefusalCode, Reply};
     use lote_types::model::*;
 
     fn wait(w: &mut World, job: &str, awaited_ends: &[(&str, JobEnd)]) -> Reply {

@@ -5,27 +5,17 @@ use crate::state::applying::apply_context::ApplyContext;
 use crate::state::attempts::exit_conditions::FinalEnd;
 use crate::state::cluster::Cluster;
 use crate::state::command::TaskAdd;
-use crate::state::index::{IndexedJob, ManagerTaskStatus};
 use crate::state::records::{JobRecord, JobTaskCounts, TaskPlace, TaskRecord};
 use crate::state::reply::{Refusal, RefusalCode};
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
 use lote_types::model::{
-    AccountId, DisableTasks, JobKey, JobState, TaskDependencyRules, TaskId, TaskKey, Timestamp,
+    AccountId, DisableTasks, JobKey, JobState, TaskDependencyRules, TaskId, TaskKey,
 };
 use lote_types::spec::{JobSpec, ManagerTask};
 
 pub(super) const REASON_MANAGER: &str = "JMComplete";
 
 impl IndexedJob {
-    /// Records this task as the job's manager if it has the manager's id and was created with the
-    /// job. A later task that reuses the id is not the manager.
-    pub fn record_manager(&mut self, id: &TaskId, key: TaskKey, created: Timestamp) {
-        if created == self.record.created
-            && self.record.spec.manager.as_deref().is_some_and(|manager| manager.spec.id == *id)
-        {
-            self.manager = Some(ManagerTaskStatus::new(key));
-        }
-    }
-
     /// Refuses a task id that the job's preparation or release task uses.
     pub fn check_task_id(&self, id: &TaskId) -> Result<(), Refusal> {
         if self.record.spec.preparation.as_deref().is_some_and(|task| task.spec.id == *id) {
@@ -111,13 +101,9 @@ impl Cluster {
         context: &mut ApplyContext,
         task: &TaskRecord,
     ) {
-        let Some(job) = self.jobs.get_mut(&task.job) else { return };
-        let is_manager = job.manager.is_some_and(|manager| manager.task == task.key);
-        if !matches!(task.place, TaskPlace::Completed { .. }) && job.ends_with_task(task.key) {
+        let ends_job = self.jobs.get(&task.job).is_some_and(|job| job.ends_with_task(task.key));
+        if ends_job && !matches!(task.place, TaskPlace::Completed { .. }) {
             context.managers.insert(task.job);
-        }
-        if is_manager {
-            job.manager = None;
         }
     }
 
@@ -139,7 +125,7 @@ impl Cluster {
         let mut counts = job.counts;
         let manager = self.jobs.get(&job.key).and_then(|job| job.manager);
         if let Some(task) = manager.and_then(|manager| self.tasks.get(manager.task)) {
-            let shown_state = self.index_entry(task).visible_state;
+            let shown_state = self.tasks.index_entry(task).visible_state;
             counts.adjust(shown_state, task.slots, false);
             counts.adjust(shown_state, self.required_slots(task), true);
         }

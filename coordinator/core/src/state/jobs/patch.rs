@@ -8,7 +8,6 @@ use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::Precondition;
 use crate::state::people;
-use crate::state::persistence::keys;
 use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
@@ -95,7 +94,7 @@ impl Cluster {
         }
 
         if let Some(name) = &patch.display_name {
-            self.rename_job(key, name);
+            self.jobs.rename(key, name);
         }
 
         let version = self.next_version(context);
@@ -114,7 +113,7 @@ impl Cluster {
         });
 
         if patch.metadata.is_some() || patch.others.is_some() {
-            self.store_job(context, key, JobRowChange::Description);
+            self.jobs.store(context, key, JobRowChange::Description);
             self.refresh_hosts_and_start(context, key);
         }
         if patch.constraints.is_some() {
@@ -124,7 +123,7 @@ impl Cluster {
             self.recall_above_limit(context, key);
         }
         if changes_auto_pool {
-            self.store_job(context, key, JobRowChange::KeepAlive);
+            self.jobs.store(context, key, JobRowChange::KeepAlive);
         }
 
         Ok(CommandOutcome::Record(version))
@@ -181,25 +180,9 @@ impl Cluster {
     /// Restarts the waiting time of a job that has grown. Otherwise a small job could become
     /// overdue, and then take a large job's room.
     pub(in crate::state) fn restart_waiting(&mut self, context: &mut ApplyContext, key: JobKey) {
-        if self.version() >= since::ELIGIBLE_TIMES
-            && let Some(job) = self.jobs.get_mut(&key)
-        {
-            context.put(
-                keys::ready_since(job.record.account, key),
-                job.ready_since.insert(context.now),
-            );
+        if self.version() >= since::ELIGIBLE_TIMES && self.jobs.contains_key(&key) {
+            self.jobs.begin_waiting(context, key);
             context.jobs.insert(key);
-        }
-    }
-
-    pub(super) fn store_job(
-        &mut self,
-        context: &mut ApplyContext,
-        key: JobKey,
-        change: JobRowChange,
-    ) {
-        if let Some(job) = self.jobs.get_mut(&key) {
-            job.store(context, change);
         }
     }
 

@@ -15,13 +15,14 @@ mod store_rule;
 mod stored_logs;
 mod unseen_jobs;
 
-pub use container_layout::{CONTAINER_PREFIX, DeliveryOutcome, StoredResult};
+pub use self::container_layout::{DeliveryOutcome, StoredResult};
 pub use expiry::JobResults;
 pub use output_archives::{ArchivedOutput, UnstoredTasks};
 pub use store_rule::{REASON_MAX, ResultSlot};
 pub use stored_logs::StoredLogs;
 pub use unseen_jobs::PendingJob;
 
+pub use crate::state::blobs::owners::CONTAINER_PREFIX;
 use crate::state::blobs::{BlobAction, BlobContainer, owners};
 use crate::state::records::SubtaskRecord;
 use crate::state::{AwaitedEnd, Cluster, HostState, JobRecord, TaskRecord};

@@ -3,7 +3,6 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::persistence::keys;
 use crate::state::records::JobRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AccountId, JobKey, JobState, Timestamp};
@@ -18,7 +17,7 @@ pub(crate) const RETENTION_MIN_MS: u64 = 60 * 60 * 1_000;
 impl Cluster {
     /// Accounts that delete their ended jobs, each with its retention time in milliseconds.
     pub fn retentions(&self) -> impl Iterator<Item = (AccountId, u64)> {
-        self.retentions.iter().map(|(account, keep_ms)| (*account, *keep_ms))
+        self.accounts.retentions()
     }
 
     /// Sets how long the account keeps ended jobs; `None` keeps them for ever.
@@ -32,25 +31,9 @@ impl Cluster {
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
         }
 
-        match keep_ms {
-            Some(keep_ms) => {
-                self.retentions.insert(context.account, keep_ms);
-                context.put(keys::retention(context.account), &keep_ms);
-            }
-            None => self.remove_retention(context, context.account),
-        }
+        self.accounts.set_retention(context, context.account, keep_ms);
 
         Ok(CommandOutcome::Done)
-    }
-
-    pub(in crate::state) fn remove_retention(
-        &mut self,
-        context: &mut ApplyContext,
-        account: AccountId,
-    ) {
-        if self.retentions.remove(&account).is_some() {
-            context.delete(keys::retention(account));
-        }
     }
 
     /// Whether a job's retention time has passed, so that it is due for deletion. A job and its

@@ -10,48 +10,15 @@ use super::job_dependencies::REASON_SKIPPED;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::index::{ConstEmpty, IndexedJob, TaskIndexEntry};
 use crate::state::records::{JobRecord, JobTaskCounts, TaskRecord};
 use crate::state::reply::{Refusal, RefusalCode};
-use crate::state::tasks::task_set::TaskBitSet;
-use lote_types::model::{AccountId, JobKey, JobState, TaskId, TaskKey};
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use lote_types::model::{AccountId, JobKey, JobState, TaskId};
 use lote_types::spec::DependencyEvent;
 use std::borrow::Cow;
 
 /// Maximum number of retries of one job. Each task lookup searches all retries.
 pub const RETRIES_MAX: usize = 100;
-
-/// The tasks of a job that a later retry has replaced.
-#[derive(Debug, Clone, Default)]
-pub(in crate::state) struct SupersededTasks {
-    pub tasks: TaskBitSet,
-    pub counts: JobTaskCounts,
-}
-
-impl ConstEmpty for SupersededTasks {
-    const EMPTY: &'static Self = &SupersededTasks {
-        tasks: TaskBitSet::new(),
-        counts: JobTaskCounts {
-            active: 0,
-            running: 0,
-            succeeded: 0,
-            failed: 0,
-            active_slots: 0,
-            running_slots: 0,
-            succeeded_slots: 0,
-            failed_slots: 0,
-        },
-    };
-}
-
-impl SupersededTasks {
-    /// Updates the counts of superseded tasks after one of the job's tasks has changed.
-    pub fn shift(&mut self, task: TaskKey, entry: &TaskIndexEntry, is_added: bool) {
-        if self.tasks.contains(task) {
-            self.counts.adjust(entry.visible_state, entry.slots, is_added);
-        }
-    }
-}
 
 impl JobRecord {
     /// Returns the key of the original job if this job is a retry, and otherwise this job's own
@@ -77,7 +44,7 @@ impl Cluster {
             .job(retried)
             .filter(|job| job.account == account)
             .ok_or(RefusalCode::JobNotFound)?;
-        if self.retries.get(&job.first_run()).is_some_and(|retries| retries.len() >= RETRIES_MAX) {
+        if self.jobs.retries_of(job.first_run()).count() >= RETRIES_MAX {
             let reason = StoredMessage::TooManyRetries { id: job.id.as_str(), max: RETRIES_MAX }
                 .text(self.version());
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
@@ -86,34 +53,9 @@ impl Cluster {
         Ok(job.first_run())
     }
 
-    pub(super) fn index_retry(&mut self, key: JobKey) {
-        if let Some(original) = self.job(key).and_then(|job| job.spec.retry_of) {
-            self.retries.entry(original).or_default().insert(key);
-        }
-    }
-
-    /// Removes a job from the retry index before the job is deleted.
-    pub(super) fn unindex_retry(&mut self, context: &mut ApplyContext, key: JobKey) {
-        let Some(original) = self.job(key).and_then(|job| job.spec.retry_of) else { return };
-        self.notify_of_job_end(context, key);
-
-        if self
-            .retries
-            .get_mut(&original)
-            .is_some_and(|retries| retries.remove(&key) && retries.is_empty())
-        {
-            self.retries.remove(&original);
-        }
-    }
-
-    pub(super) fn run_jobs(&self, job: JobKey) -> impl DoubleEndedIterator<Item = &IndexedJob> {
-        let retries = self.retries.get(&job).into_iter().flatten().copied();
-        [job].into_iter().chain(retries).filter_map(|run| self.jobs.get(&run)).map(Box::as_ref)
-    }
-
     /// A job and its retries, the oldest first. If `job` is itself a retry, returns only that job.
     pub fn runs(&self, job: JobKey) -> impl DoubleEndedIterator<Item = &JobRecord> {
-        self.run_jobs(job).map(|run| &run.record)
+        self.jobs.runs(job).map(|run| &run.record)
     }
 
     /// The runs that deleting a job removes, in order. The retries come first, because one that
@@ -124,7 +66,8 @@ impl Cluster {
 
     /// How many jobs an account has, if a job counts as one with its retries.
     pub fn listed_job_count(&self, account: AccountId) -> usize {
-        let retries = self.retries.values().flatten().filter_map(|retry| self.job(*retry));
+        let retries = self.jobs.retried().flat_map(|job| self.jobs.retries_of(job));
+        let retries = retries.filter_map(|retry| self.job(retry));
         let hidden = retries.filter(|job| job.account == account && self.is_part_of_another(job));
         self.job_count(account).saturating_sub(hidden.count())
     }
@@ -132,7 +75,7 @@ impl Cluster {
     /// Among a job and its retries, returns the latest unfinished run, or the latest run if all
     /// have ended. Users see that run's state.
     pub fn current_run<'a>(&'a self, job: &'a JobRecord) -> &'a JobRecord {
-        if job.state == JobState::Deleting || !self.retries.contains_key(&job.key) {
+        if job.state == JobState::Deleting || !self.jobs.has_retries(job.key) {
             return job;
         }
 
@@ -143,8 +86,7 @@ impl Cluster {
     /// Returns a job's record merged with its retries, for display: the current run's spec and
     /// state, and the latest task counts.
     pub fn with_retries<'a>(&'a self, job: &'a JobRecord) -> Cow<'a, JobRecord> {
-        let Some(original) = self.job(job.key).filter(|job| self.retries.contains_key(&job.key))
-        else {
+        let Some(original) = self.job(job.key).filter(|job| self.jobs.has_retries(job.key)) else {
             return Cow::Borrowed(job);
         };
 
@@ -154,7 +96,7 @@ impl Cluster {
         let has_unfinished_tasks =
             |run: &&IndexedJob| run.record.counts.active > run.superseded.counts.active;
         let ended_by =
-            self.run_jobs(job.key).rev().find(has_unfinished_tasks).map_or(run, |run| &run.record);
+            self.jobs.runs(job.key).rev().find(has_unfinished_tasks).map_or(run, |run| &run.record);
 
         Cow::Owned(JobRecord {
             key: original.key,
@@ -174,7 +116,7 @@ impl Cluster {
 
     /// Looks up a task by id in a job and its retries, and returns the newest match.
     pub fn latest_task(&self, job: JobKey, id: &TaskId) -> Option<&TaskRecord> {
-        self.tasks.get(self.run_jobs(job).rev().find_map(|run| run.tasks.get(id))?)
+        self.tasks.get(self.jobs.runs(job).rev().find_map(|run| run.tasks.get(id))?)
     }
 
     /// Lists a job's tasks in id order after `position`, taking each task from its latest retry.
@@ -215,7 +157,7 @@ impl Cluster {
 
     /// Counts the tasks of a job and its retries, using only the latest run of each task.
     pub fn latest_counts(&self, job: &JobRecord) -> JobTaskCounts {
-        if !self.retries.contains_key(&job.key) {
+        if !self.jobs.has_retries(job.key) {
             return self.task_counts(job);
         }
 
@@ -223,7 +165,7 @@ impl Cluster {
             let counted = |run: &IndexedJob| {
                 field(&run.record.counts).saturating_sub(field(&run.superseded.counts))
             };
-            self.run_jobs(job.key).map(counted).sum()
+            self.jobs.runs(job.key).map(counted).sum()
         };
 
         JobTaskCounts {
@@ -247,7 +189,7 @@ impl Cluster {
             }
             run.cancelled.iter().filter(|task| !superseded.contains(*task)).count()
         };
-        self.run_jobs(job).map(count).sum::<usize>() as u64
+        self.jobs.runs(job).map(count).sum::<usize>() as u64
     }
 
     /// Returns the jobs that depended on the success of `job` and were skipped or may have skipped
@@ -268,7 +210,8 @@ impl Cluster {
         };
 
         let followers = self
-            .job_dependents
+            .jobs
+            .followers()
             .waiting_for(job)
             .into_iter()
             .filter_map(|follower| self.job(follower));
@@ -286,39 +229,20 @@ impl Cluster {
         let original = self
             .job(job)
             .map(JobRecord::first_run)
-            .filter(|original| self.retries.contains_key(original));
+            .filter(|original| self.jobs.has_retries(*original));
         if let Some(original) = original {
-            self.mark_superseded(original, id);
+            self.jobs.mark_superseded(original, id, &self.tasks);
             self.notify_of_task_change(context, job, id);
-        }
-    }
-
-    fn mark_superseded(&mut self, original: JobKey, id: &TaskId) {
-        let tasks: Vec<TaskKey> =
-            self.run_jobs(original).filter_map(|run| run.tasks.get(id)).collect();
-        for key in &tasks {
-            let Some(task) = self.tasks.get(*key) else { continue };
-            let entry = self.index_entry(task);
-            let Some(job) = self.jobs.get_mut(&task.job) else { continue };
-
-            let superseded = &mut job.superseded;
-            superseded.shift(*key, &entry, false);
-            if tasks.last() == Some(key) {
-                superseded.tasks.remove(*key);
-            } else {
-                superseded.tasks.insert(*key);
-            }
-            superseded.shift(*key, &entry, true);
         }
     }
 
     /// Finds the superseded tasks after the state was loaded.
     pub(in crate::state) fn load_superseded(&mut self) {
-        for (original, retries) in self.retries.clone() {
-            for retry in retries {
+        for original in self.jobs.retried().collect::<Vec<_>>() {
+            for retry in self.jobs.retries_of(original).collect::<Vec<_>>() {
                 let tasks = self.jobs.get(&retry).into_iter().flat_map(|job| job.tasks.iter());
                 for id in tasks.map(|(id, _)| id).collect::<Vec<_>>() {
-                    self.mark_superseded(original, &id);
+                    self.jobs.mark_superseded(original, &id, &self.tasks);
                     self.tidy();
                 }
             }

@@ -3,19 +3,18 @@
 //!
 //! The [`Timetable`] decides when a job may be created. [`Cluster::settle_schedule`] consults it
 //! whenever the schedule changes, one of its jobs ends or is deleted, or a deadline passes
-//! ([`Deadline::Schedule`]).
+//! (`Deadline::Schedule`).
 
 use super::timetable::Timetable;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
-use crate::state::cluster::{Cluster, LoadError, StateEvent};
+use crate::state::cluster::Cluster;
 use crate::state::command::{CursorKey, Precondition, ScheduleOperation};
-use crate::state::index::{Deadline, IndexedSchedule};
-use crate::state::people::owner_of;
-use crate::state::people::quotas::QueuedCounts;
-use crate::state::persistence::{keys, spec_rows};
-use crate::state::records::ScheduleRecord;
+use crate::state::events::StateEvent;
+use crate::state::persistence::spec_rows::ScheduleRowChange;
+use crate::state::records::{ScheduleRecord, owner_of};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::subjects::operations::cursors::{CursorOperation, CursorRecord};
+use crate::state::subjects::schedules::{check_not_ended, deadline};
 use lote_types::model::{
     AccountId, JobId, JobKey, JobState, MetadataItem, NOTIFY_METADATA, NOTIFY_SUFFIX, ScheduleId,
     ScheduleKey, ScheduleState, Timestamp,
@@ -29,27 +28,7 @@ use std::sync::Arc;
 
 pub(super) const REASON_SCHEDULE: &str = "TerminateJobSchedule";
 
-/// Refuses if the schedule is terminating, completed or being deleted; most operations check this.
-fn check_not_ended(state: ScheduleState) -> Result<(), Refusal> {
-    match state {
-        ScheduleState::Terminating => Err(RefusalCode::JobScheduleBeingTerminated.into()),
-        ScheduleState::Completed => Err(RefusalCode::JobScheduleCompleted.into()),
-        ScheduleState::Deleting => Err(RefusalCode::JobScheduleBeingDeleted.into()),
-        ScheduleState::Active | ScheduleState::Disabled => Ok(()),
-    }
-}
-
-fn deadline(record: &ScheduleRecord) -> Option<(Timestamp, Deadline)> {
-    let wake = record.wake.filter(|_| check_not_ended(record.state).is_ok())?;
-    Some((wake, Deadline::Schedule(record.key)))
-}
-
 impl ScheduleRecord {
-    /// Whether the schedule counts towards the quota of active jobs and schedules.
-    pub(in crate::state) fn counts_towards_quota(&self) -> bool {
-        !matches!(self.state, ScheduleState::Completed | ScheduleState::Deleting)
-    }
-
     fn timetable(&self) -> Timetable {
         Timetable { recurrence: self.spec.recurrence, created: self.created, served: self.served }
     }
@@ -83,8 +62,8 @@ impl Cluster {
         context: &mut ApplyContext,
         spec: &ScheduleSpec,
     ) -> Reply {
-        let account = self.account_mut(context.account)?;
-        if let Some(existing) = account.schedules.get(&spec.id).copied() {
+        self.accounts.find(context.account)?;
+        if let Some(existing) = self.schedules.key_of(context.account, &spec.id) {
             let is_deleting = self
                 .schedules
                 .get(&existing)
@@ -97,8 +76,8 @@ impl Cluster {
             return Err(code.into());
         }
 
-        let is_id_taken =
-            JobId::new(spec.id.as_str()).is_ok_and(|id| account.jobs.contains_key(&id));
+        let is_id_taken = JobId::new(spec.id.as_str())
+            .is_ok_and(|id| self.job_by_id(context.account, &id).is_some());
         if is_id_taken {
             return Err(RefusalCode::JobWithSameIdExists.into());
         }
@@ -106,11 +85,10 @@ impl Cluster {
         self.check_open_jobs(context.account, owner_of(&spec.job).as_deref(), 1)?;
         self.check_manager(context.account, &spec.job)?;
 
-        self.last_schedule = self.last_schedule.next();
-        context.put(keys::last_schedule(), &self.last_schedule);
+        let key = self.schedules.issue_key(context);
         let version = self.next_version(context);
         let record = ScheduleRecord {
-            key: self.last_schedule,
+            key,
             account: context.account,
             id: spec.id.clone(),
             spec: Arc::new(spec.clone()),
@@ -127,37 +105,10 @@ impl Cluster {
             wake: None,
         };
 
-        let key = record.key;
-        let mut schedule = IndexedSchedule::new(record);
-        schedule.store(context, spec_rows::ScheduleRowChange::New);
-        // Cannot fail: the account was found above.
-        let _ = self.index_schedule(schedule);
+        self.schedules.add(context, record, &mut self.jobs);
         context.schedules.insert(key);
 
         Ok(CommandOutcome::Record(version))
-    }
-
-    /// Adds a schedule to the in-memory state and to its account's indexes.
-    pub(in crate::state) fn index_schedule(
-        &mut self,
-        schedule: IndexedSchedule,
-    ) -> Result<(), LoadError> {
-        let record = &schedule.record;
-        let account = self.accounts.get_mut(&record.account);
-        let account = account.ok_or_else(|| {
-            LoadError::Inconsistent(format!("schedule {} has no account", record.key))
-        })?;
-
-        account.schedules.insert(record.id.clone(), record.key);
-        account.update_queued_counts(
-            &owner_of(&record.spec.job),
-            QueuedCounts::default(),
-            QueuedCounts::for_schedule(record.counts_towards_quota()),
-        );
-
-        self.deadlines.extend(deadline(record));
-        self.schedules.insert(record.key, schedule);
-        Ok(())
     }
 
     fn change_schedule(
@@ -166,32 +117,11 @@ impl Cluster {
         key: ScheduleKey,
         change: impl FnOnce(&mut ScheduleRecord),
     ) {
-        let Some(schedule) = self.schedules.get_mut(&key) else { return };
-        let record = &mut schedule.record;
-        let before = (deadline(record), record.counts_towards_quota());
-        change(record);
-        let after = (deadline(record), record.counts_towards_quota());
-        schedule.store(context, spec_rows::ScheduleRowChange::Record);
-
-        if before.0 != after.0 {
-            if let Some(deadline) = before.0 {
-                self.deadlines.remove(&deadline);
-            }
-            self.deadlines.extend(after.0);
+        if self.schedules.get(&key).is_some() {
+            self.schedules.change(context, key, ScheduleRowChange::Record, &mut self.jobs, change);
+            // The next deadline may have changed: code that sleeps until then must recheck.
+            context.event(StateEvent::ScheduleChanged(key));
         }
-
-        if before.1 != after.1
-            && let Some(account) = self.accounts.get_mut(&schedule.record.account)
-        {
-            account.update_queued_counts(
-                &owner_of(&schedule.record.spec.job),
-                QueuedCounts::for_schedule(before.1),
-                QueuedCounts::for_schedule(after.1),
-            );
-        }
-
-        // The next deadline may have changed: code that sleeps until then must recheck.
-        context.event(StateEvent::ScheduleChanged(key));
     }
 
     pub(in crate::state) fn change_schedule_named(
@@ -202,8 +132,8 @@ impl Cluster {
         change: &ScheduleOperation,
     ) -> Reply {
         let missing = || Refusal::new(RefusalCode::JobScheduleNotFound);
-        let key =
-            self.account_mut(context.account)?.schedules.get(id).copied().ok_or_else(missing)?;
+        self.accounts.find(context.account)?;
+        let key = self.schedules.key_of(context.account, id).ok_or_else(missing)?;
         let record = &self.schedules.get(&key).ok_or_else(missing)?.record;
         condition.check(record.version)?;
 
@@ -285,15 +215,17 @@ impl Cluster {
             self.change_schedule(context, key, |record| record.spec_mut().recurrence = recurrence);
         }
 
-        let Some(schedule) = self.schedules.get_mut(&key) else { return };
-        let old_spec = Arc::clone(&schedule.record.spec);
-        schedule.record.spec = Arc::new(old_spec.patched(patch));
-        schedule.store(context, spec_rows::ScheduleRowChange::Description);
+        let Some(old_spec) = self.schedule(key).map(|schedule| Arc::clone(&schedule.spec)) else {
+            return;
+        };
+        let rows = ScheduleRowChange::Description;
+        self.schedules.change(context, key, rows, &mut self.jobs, |schedule| {
+            schedule.spec = Arc::new(old_spec.patched(patch));
+        });
 
         if patch.job.is_some() {
             self.replace_schedule_pool(context, key, &old_spec.job);
-            let Some(schedule) = self.schedules.get_mut(&key) else { return };
-            schedule.store(context, spec_rows::ScheduleRowChange::Job);
+            self.schedules.store(context, key, ScheduleRowChange::Job);
         }
     }
 
@@ -312,7 +244,7 @@ impl Cluster {
         account: AccountId,
         job: &JobId,
     ) -> Option<ScheduleKey> {
-        self.accounts.get(&account)?.schedules.get(&job.schedule()?).copied()
+        self.schedules.key_of(account, &job.schedule()?)
     }
 
     /// Rechecks a schedule whose deadline has passed; no-op if it has not.
@@ -362,7 +294,7 @@ impl Cluster {
             }
             ScheduleState::Deleting
                 if schedule.jobs.is_empty()
-                    && !self.cursors.contains_key(&CursorKey::Schedule(key)) =>
+                    && !self.operations.is_unfinished(CursorKey::Schedule(key)) =>
             {
                 self.remove_schedule(context, key);
             }
@@ -442,11 +374,7 @@ impl Cluster {
     fn remove_schedule(&mut self, context: &mut ApplyContext, key: ScheduleKey) {
         self.end_schedule_pool(context, key);
 
-        let Some(schedule) = self.schedules.remove(&key) else { return };
-        schedule.delete_rows(context);
-        if let Some(account) = self.accounts.get_mut(&schedule.record.account) {
-            account.schedules.remove(&schedule.record.id);
-        }
+        self.schedules.remove(context, key);
     }
 
     /// Deletes the shared pool of an ended schedule, unless the pool is to be kept.

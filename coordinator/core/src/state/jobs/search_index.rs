@@ -1,88 +1,11 @@
 //! Search index of an account's jobs: by name, owner and end time.
 
 use crate::state::cluster::Cluster;
-use crate::state::people::Person;
 use crate::state::records::JobRecord;
-use lote_types::model::{AccountId, JobKey, JobState, Timestamp};
-use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
-
-/// Selects the jobs that a search returns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum JobFilter<'a> {
-    All,
-    /// Jobs with this display name, or with this id if they have none.
-    Named(&'a str),
-    /// Jobs of this user; `None` selects jobs without an owner.
-    Of(Option<&'a str>),
-}
-
-/// A job's end time. A job that has not ended sorts after all ended jobs.
-pub type EndTime = Timestamp;
-pub const NOT_ENDED: EndTime = Timestamp(u64::MAX);
-
-/// Index of jobs by filter ([`JobFilter`]) and end time. Only a hash of the filter is stored, to
-/// save memory with long names and many jobs. After a hash collision, a search also returns jobs
-/// that do not match.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::state) struct JobSearchIndex(BTreeSet<(u32, EndTime, JobKey)>);
-
-impl JobFilter<'_> {
-    fn hash(self) -> u32 {
-        let mut hasher = DefaultHasher::new();
-        Hash::hash(&self, &mut hasher);
-        u32::try_from(hasher.finish() >> 32).unwrap_or_default()
-    }
-}
-
-/// A job's display name, or its id if it has none. Not unique.
-fn display_name_or_id(record: &JobRecord) -> &str {
-    let display_name = record.spec.display_name.as_deref().filter(|name| !name.is_empty());
-    display_name.unwrap_or(record.id.as_str())
-}
-
-pub(in crate::state) fn end_time(record: &JobRecord) -> EndTime {
-    record.ended.filter(|_| record.state == JobState::Completed).unwrap_or(NOT_ENDED)
-}
-
-impl JobSearchIndex {
-    /// Moves a job in the index from end time `from` to `to`. `from` is `None` for a new job, `to`
-    /// is `None` for a removed job.
-    pub fn update(
-        &mut self,
-        record: &JobRecord,
-        owner: &Person,
-        from: Option<EndTime>,
-        to: Option<EndTime>,
-    ) {
-        for filter in [
-            JobFilter::All,
-            JobFilter::Named(display_name_or_id(record)),
-            JobFilter::Of(owner.as_deref()),
-        ] {
-            let filter = filter.hash();
-            if let Some(end) = from {
-                self.0.remove(&(filter, end, record.key));
-            }
-            if let Some(end) = to {
-                self.0.insert((filter, end, record.key));
-            }
-        }
-    }
-}
+use crate::state::subjects::jobs::search_index::{EndTime, JobFilter, display_name_or_id};
+use lote_types::model::{AccountId, JobKey};
 
 impl Cluster {
-    /// Changes a job's display name in its record and in the index. The caller stores the record.
-    pub(super) fn rename_job(&mut self, key: JobKey, name: &str) {
-        let Some(job) = self.jobs.get_mut(&key) else { return };
-        let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
-
-        let end = Some(end_time(&job.record));
-        account.search_index.update(&job.record, &job.owner, end, None);
-        job.record.spec_mut().display_name = Some(name.to_owned());
-        account.search_index.update(&job.record, &job.owner, None, end);
-    }
-
     /// A job's display name, or its id if it has none.
     pub fn job_name(&self, key: JobKey) -> Option<&str> {
         self.jobs.get(&key).map(|job| display_name_or_id(&job.record))
@@ -97,24 +20,16 @@ impl Cluster {
         since: EndTime,
         before: Option<(EndTime, JobKey)>,
     ) -> impl Iterator<Item = (EndTime, &JobRecord)> {
-        let hash = filter.hash();
-        let (end, key) = before.unwrap_or((NOT_ENDED, JobKey(u32::MAX)));
-        let from = (hash, since.min(end), JobKey(0));
-
-        let jobs = self
-            .accounts
-            .get(&account)
-            .map(|account| account.search_index.0.range(from..(hash, end, key)));
-        let jobs = jobs.into_iter().flat_map(Iterator::rev);
-        jobs.filter_map(|(_, end, key)| Some((*end, self.job(*key)?)))
+        self.jobs.search(account, filter, since, before)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::subjects::jobs::search_index::NOT_ENDED;
     use crate::state::testing::*;
-    use lote_types::model::Resources;
+    use lote_types::model::{Resources, Timestamp};
 
     #[test]
     fn jobs_are_found_by_name_by_owner_and_by_end() {

@@ -82,11 +82,6 @@ impl fmt::Display for StartObstacle {
 }
 
 impl JobRecord {
-    /// The time at which [`Action::JobBegin`](crate::state::Action::JobBegin) is due.
-    pub(super) fn begins_at(&self) -> Option<Timestamp> {
-        self.spec.start.as_ref()?.not_before.filter(|_| self.takes_tasks().is_ok())
-    }
-
     fn is_disabled(&self) -> bool {
         matches!(self.state, JobState::Disabling | JobState::Disabled)
     }
@@ -211,7 +206,7 @@ impl Cluster {
         // Disable the job until all its tasks have been rechecked, so that a newly blocked task
         // cannot start first.
         let is_active = self.job(key).is_some_and(|job| job.state == JobState::Active);
-        if may_close_gates && is_active && self.cursors.contains_key(&CursorKey::Gates(key)) {
+        if may_close_gates && is_active && self.operations.is_unfinished(CursorKey::Gates(key)) {
             self.begin_disable(context, key, DisableTasks::Wait);
         }
 
@@ -262,13 +257,11 @@ impl Cluster {
         }
 
         let version = self.next_version(context);
-        self.unindex_follower(key);
+
         self.change_job(context, key, |record| {
             record.version = version;
             record.spec_mut().start = start.map(Box::new);
         });
-        self.index_follower(key);
-        self.index_cluster_hold(key);
     }
 
     /// Records Azure's `disable` as a hold, so that the job stays disabled when its other start
@@ -323,8 +316,8 @@ impl Cluster {
 
         // Do not skip the job until all its array tasks exist: they may still run if the awaited
         // job is retried.
-        let may_skip =
-            start.if_never != IfNever::Wait && !self.cursors.contains_key(&CursorKey::Array(key));
+        let may_skip = start.if_never != IfNever::Wait
+            && !self.operations.is_unfinished(CursorKey::Array(key));
         if may_skip && let Some(dependency) = self.find_failed_dependency(start) {
             let outcome = self.describe_outcome(dependency);
             self.append_outcomes_to_environment(context, key, &[outcome]);
@@ -332,7 +325,7 @@ impl Cluster {
             return true;
         }
 
-        let is_gating = self.cursors.contains_key(&CursorKey::Gates(key));
+        let is_gating = self.operations.is_unfinished(CursorKey::Gates(key));
         match (job.is_disabled(), start.blocks_job()) {
             (false, true) => drop(self.begin_disable(context, key, DisableTasks::Wait)),
             (true, false) if !is_gating => drop(self.begin_enable(context, key)),

@@ -7,10 +7,10 @@
 
 use super::start_conditions::StartObstacle;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
 use crate::state::records::{TaskPlace, TaskRecord};
+use crate::state::subjects::operations::cursors::{CursorOperation, CursorRecord};
 use lote_types::model::{FailureInfo, JobKey, JobState, TaskKey};
 use lote_types::spec::{DependencyEvent, IfNever, JobDependency, StartConditions};
 

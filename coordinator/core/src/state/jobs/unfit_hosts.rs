@@ -8,16 +8,16 @@
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::index::{IndexedJob, IndexedNode};
-use crate::state::persistence::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::jobs::unfit_hosts::StartFailure;
+use crate::state::subjects::pools::indexed_node::IndexedNode;
 use lote_types::format::printable;
 use lote_types::model::{
     AttemptOutcome, HostKey, InaccessibleResource, JobKey, NodeKey, TaskKey, Timestamp,
 };
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Maximum number of hosts that a job tries before any of its tasks has succeeded.
 const HOSTS_TRIED_MAX: usize = 16;
@@ -27,24 +27,6 @@ const STARTED_AFTER_MS: u64 = 10_000;
 const FAILURE_RETENTION_MS: u64 = 3_600_000;
 /// Maximum length of a reason, in characters.
 const REASON_MAX: usize = 200;
-
-/// The first failure of a job on one host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StartFailure {
-    task: TaskKey,
-    at: Timestamp,
-    lack: InaccessibleResource,
-    /// The error message. It may contain private paths of the job's owner.
-    pub reason: String,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) struct UnfitHosts {
-    hosts: BTreeMap<HostKey, StartFailure>,
-    /// Whether a task failed to start on every host tried. Until a task succeeds, the job's other
-    /// tasks fail without trying other hosts.
-    has_failed_everywhere: bool,
-}
 
 /// Returns the missing prerequisite that kept an attempt from starting, if another machine may have
 /// it.
@@ -66,7 +48,7 @@ fn printable_reason(reason: &str) -> String {
 
 impl Cluster {
     pub(in crate::state) fn has_unfit_hosts(&self, job: JobKey) -> bool {
-        self.unfit_hosts.get(&job).is_some_and(|unfit| !unfit.hosts.is_empty())
+        self.jobs.unfit_hosts(job).is_some_and(|unfit| !unfit.hosts.is_empty())
     }
 
     /// Returns the start failure that keeps the job's tasks off this host, if any.
@@ -75,7 +57,7 @@ impl Cluster {
         job: JobKey,
         host: HostKey,
     ) -> Option<&StartFailure> {
-        self.unfit_hosts.get(&job)?.hosts.get(&host)
+        self.jobs.unfit_hosts(job)?.hosts.get(&host)
     }
 
     /// Lists recent start failures that were the host's fault, because the task then started
@@ -84,7 +66,7 @@ impl Cluster {
         &self,
         now: Timestamp,
     ) -> impl Iterator<Item = (HostKey, JobKey, &StartFailure)> {
-        self.unfit_hosts.iter().flat_map(move |(job, unfit)| {
+        self.jobs.all_unfit_hosts().flat_map(move |(job, unfit)| {
             let ended = self.job(*job).and_then(|job| job.ended);
             let is_recent = ended.is_none_or(|ended| now.since_ms(ended) < FAILURE_RETENTION_MS);
             let has_started = move |task: &TaskRecord| match task.place {
@@ -111,7 +93,7 @@ impl Cluster {
         outcome: &AttemptOutcome,
     ) -> Option<String> {
         let (lack, reason) = missing_prerequisite(outcome)?;
-        if self.gangs.contains_key(&key) && self.version() < since::SUBTASK_FAILURES {
+        if self.tasks.is_gang(key) && self.version() < since::SUBTASK_FAILURES {
             return None;
         }
 
@@ -122,7 +104,7 @@ impl Cluster {
         let host = self.node(node)?.host;
 
         if !self.should_try_another_host(job, task, host, lack) {
-            self.change_unfit_hosts(context, job_key, |unfit| {
+            self.jobs.change_unfit_hosts(context, job_key, &self.pools, |unfit| {
                 let has_tried = !std::mem::take(&mut unfit.hosts).is_empty();
                 unfit.has_failed_everywhere |= has_tried;
             });
@@ -131,7 +113,7 @@ impl Cluster {
 
         let reason = printable_reason(reason);
         let failure = StartFailure { task: key, at: context.now, lack, reason: reason.clone() };
-        self.change_unfit_hosts(context, job_key, |unfit| {
+        self.jobs.change_unfit_hosts(context, job_key, &self.pools, |unfit| {
             _ = unfit.hosts.entry(host).or_insert(failure)
         });
         self.drain_if_unfit_for_all(context, host);
@@ -147,7 +129,7 @@ impl Cluster {
             && self
                 .job(key)
                 .is_some_and(|job| job.spec.faults.tries_other_hosts && job.spec.snapshot.is_none())
-            && !self.unfit_hosts.get(&key).is_some_and(|unfit| unfit.has_failed_everywhere)
+            && !self.jobs.unfit_hosts(key).is_some_and(|unfit| unfit.has_failed_everywhere)
     }
 
     /// Like [`Cluster::record_start_failure`], for a subtask on `node` that ended before its task's
@@ -165,7 +147,9 @@ impl Cluster {
                 if self.version() >= since::SUBTASK_FAILURES
                     && self.job(job)?.spec.faults.is_native() =>
             {
-                self.change_unfit_hosts(context, job, |unfit| unfit.has_failed_everywhere = true);
+                self.jobs.change_unfit_hosts(context, job, &self.pools, |unfit| {
+                    unfit.has_failed_everywhere = true
+                });
                 Some(printable_reason(&failure.reason))
             }
             (reason, _) => reason,
@@ -180,7 +164,7 @@ impl Cluster {
         lack: InaccessibleResource,
     ) -> bool {
         let has_succeeded = job.record.counts.succeeded > 0;
-        let unfit = self.unfit_hosts.get(&job.record.key);
+        let unfit = self.jobs.unfit_hosts(job.record.key);
         if !has_succeeded
             && unfit.is_some_and(|unfit| {
                 unfit.has_failed_everywhere || unfit.hosts.len() >= HOSTS_TRIED_MAX
@@ -204,8 +188,7 @@ impl Cluster {
                 && self.may_use_node(job, node)
                 && self.has_gpu_type(job, node)
                 && task.slots <= node.record.slots
-                && (ranks.is_some()
-                    || claim.fit_in(&self.resource_accounting.total_resources(node.record.host)))
+                && (ranks.is_some() || claim.fit_in(&self.hosts.total_resources(node.record.host)))
         };
 
         // A missing program is usually a typo, so report the error promptly instead of waiting for
@@ -217,13 +200,12 @@ impl Cluster {
                 || node.held.is_empty()
         };
         let candidates = nodes
-            .filter_map(|node| self.nodes.get(*node))
+            .filter_map(|node| self.pools.node(*node))
             .filter(fits)
             .filter(|node| is_promising(node));
 
         if let Some((ranks, request)) = ranks.zip(job.request()) {
-            let machines =
-                candidates.map(|node| self.resource_accounting.total_resources(node.record.host));
+            let machines = candidates.map(|node| self.hosts.total_resources(node.record.host));
             return ranks.machines_needed(&request.resources, machines).is_some();
         }
 
@@ -238,11 +220,11 @@ impl Cluster {
         context: &mut ApplyContext,
         key: TaskKey,
     ) {
-        if self.unfit_hosts.is_empty() {
+        if self.jobs.all_unfit_hosts().len() == 0 {
             return;
         }
 
-        let unfit = self.tasks.get(key).and_then(|task| self.unfit_hosts.get(&task.job));
+        let unfit = self.tasks.get(key).and_then(|task| self.jobs.unfit_hosts(task.job));
         let hosts = unfit
             .into_iter()
             .flat_map(|unfit| &unfit.hosts)
@@ -276,42 +258,6 @@ impl Cluster {
                 StoredMessage::FoldersInaccessible { users: owner_count }.text(context.version);
             // Ignore the result: the call fails only if the host is already drained or removed.
             let _ = self.drain_failed_host(context, host, &reason);
-        }
-    }
-
-    /// Lets all jobs use a host again, after it has restarted or an operator has resumed it.
-    pub(in crate::state) fn forget_unfit_host(
-        &mut self,
-        context: &mut ApplyContext,
-        host: HostKey,
-    ) {
-        let jobs = self.unfit_hosts.iter().filter(|(_, unfit)| unfit.hosts.contains_key(&host));
-        for job in jobs.map(|(job, _)| *job).collect::<Vec<_>>() {
-            self.change_unfit_hosts(context, job, |unfit| _ = unfit.hosts.remove(&host));
-        }
-    }
-
-    pub(super) fn change_unfit_hosts(
-        &mut self,
-        context: &mut ApplyContext,
-        key: JobKey,
-        change: impl FnOnce(&mut UnfitHosts),
-    ) {
-        let Some(job) = self.jobs.get(&key).map(|job| &job.record) else { return };
-        let before = self.unfit_hosts.get(&key).cloned().unwrap_or_default();
-        let mut unfit = before.clone();
-        change(&mut unfit);
-        if unfit == before {
-            return;
-        }
-
-        context.dispatch.extend(self.pool_by_id(job.account, &job.spec.pool).map(|pool| pool.key));
-        if unfit == UnfitHosts::default() {
-            context.delete(keys::unfit_hosts(job.account, key));
-            self.unfit_hosts.remove(&key);
-        } else {
-            context.put(keys::unfit_hosts(job.account, key), &unfit);
-            self.unfit_hosts.insert(key, unfit);
         }
     }
 }

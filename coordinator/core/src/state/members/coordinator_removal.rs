@@ -9,13 +9,12 @@
 //!
 //! [`Action::CoordinatorLeft`]: crate::state::command::Action::CoordinatorLeft
 
-use super::refuse;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
-use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::persistence::keys;
+use crate::state::cluster::Cluster;
 use crate::state::records::MemberRecord;
 use crate::state::reply::{CommandOutcome, MembershipCode as Code, Refusal, Reply};
+use crate::state::subjects::members::refuse;
 use lote_types::model::MemberRole;
 use std::collections::BTreeSet;
 
@@ -23,7 +22,7 @@ use std::collections::BTreeSet;
 impl Cluster {
     /// Whether this coordinator is being removed from the cluster.
     pub fn is_leaving(&self, peer: &str) -> bool {
-        self.membership.leaving.contains_key(peer)
+        self.members.is_leaving(peer)
     }
 
     /// The coordinators that are being removed from the cluster.
@@ -40,13 +39,17 @@ impl Cluster {
     /// state has no row for them, because the replication layer stores them next to the rows, as of
     /// the same entry.
     pub fn set_voters(&mut self, voters: Vec<BTreeSet<u64>>) {
-        self.voters = voters;
+        self.members.set_voters(voters);
     }
 
     fn is_voter(&self, member: &MemberRecord) -> bool {
         // Without Raft there is no voter list, so every coordinator counts as a voter.
-        self.voters.is_empty()
-            || self.voters.iter().any(|set| member.member.is_some_and(|id| set.contains(&id)))
+        self.members.voters().is_empty()
+            || self
+                .members
+                .voters()
+                .iter()
+                .any(|set| member.member.is_some_and(|id| set.contains(&id)))
     }
 }
 
@@ -57,11 +60,8 @@ impl Cluster {
         context: &mut ApplyContext,
         peer: &str,
     ) -> Reply {
-        let coordinator = self
-            .membership
-            .members
-            .get(peer)
-            .filter(|member| member.role == MemberRole::Coordinator);
+        let coordinator =
+            self.members.get(peer).filter(|member| member.role == MemberRole::Coordinator);
         if coordinator.is_none() {
             return Err(refuse(
                 Code::MemberNotFound,
@@ -70,17 +70,8 @@ impl Cluster {
         }
 
         self.check_leave(peer, false)?;
-        self.begin_leave(context, peer);
+        self.members.begin_leave(context, peer);
         Ok(CommandOutcome::Done)
-    }
-
-    pub(in crate::state) fn begin_leave(&mut self, context: &mut ApplyContext, peer: &str) {
-        if !self.is_leaving(peer) {
-            let since = context.now;
-            context.put(keys::leaving(peer), &since);
-            self.membership.leaving.insert(peer.to_owned(), since);
-            context.event(StateEvent::MembersChanged);
-        }
     }
 
     /// Checks that this coordinator may begin to leave. Voters leave one at a time, and the
@@ -115,7 +106,8 @@ impl Cluster {
         }
 
         let stays = |id: &&u64| staying.iter().any(|member| member.member == Some(**id));
-        if !self.voters.iter().all(|set| 2 * set.iter().filter(stays).count() > set.len()) {
+        if !self.members.voters().iter().all(|set| 2 * set.iter().filter(stays).count() > set.len())
+        {
             let detail = StoredMessage::NoMajority { name: &member.name }.text(self.version());
             return Err(refuse(Code::NoMajority, detail));
         }
@@ -137,7 +129,7 @@ impl Cluster {
             ));
         };
 
-        if !self.voters.is_empty() && self.is_voter(member) {
+        if !self.members.voters().is_empty() && self.is_voter(member) {
             return Err(refuse(
                 Code::CoordinatorVotes,
                 StoredMessage::CoordinatorStillVotes { name: &member.name }.text(context.version),

@@ -16,65 +16,35 @@
 //! Failures count by user, as several jobs of one user would otherwise drain one host each. Only an
 //! operator ends a *lasting* drain, and a host with one has no record here.
 
-use super::planned_drain::PlannedDrain;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::persistence::keys;
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
+use crate::state::subjects::hosts::drains::{HookFaults, PlannedDrain, PrologFailure};
 use lote_types::model::{
-    DeallocationOption, HookReport, HostKey, JobKey, NodeKey, SchedulingState, TaskKey,
+    DeallocationOption, HookReport, HostKey, NodeKey, SchedulingState, TaskKey,
 };
 use lote_types::spec::ClusterHold;
-use serde::{Deserialize, Serialize};
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) struct HookFaults {
-    /// Why the health check failed, until the host has recovered.
-    health: Option<String>,
-    prolog: Option<PrologFailure>,
-    /// A drain that an operator planned for later. It applies again when the hooks' drain ends.
-    displaced_plan: Option<PlannedDrain>,
-    /// The nodes that were disabled before the hooks' drain, and stay so after it.
-    disabled_nodes: Vec<NodeKey>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PrologFailure {
-    pub job: JobKey,
-    task: TaskKey,
-    owner: Option<String>,
-    pub reason: String,
-    pub is_on_trial: bool,
-}
-
-impl HookFaults {
-    /// Why these faults drain their host, if they do.
-    fn drain_reason(&self) -> Option<&String> {
-        let suspicion = self.prolog.as_ref().filter(|failure| !failure.is_on_trial);
-        suspicion.map(|failure| &failure.reason).or(self.health.as_ref())
-    }
-}
 
 impl Cluster {
     /// Whether the host takes no tasks until an operator acts.
     pub fn has_lasting_drain(&self, host: HostKey) -> bool {
         self.is_draining(host)
-            && self.hook_faults.get(&host).and_then(HookFaults::drain_reason).is_none()
+            && self.hosts.hook_faults(host).and_then(HookFaults::drain_reason).is_none()
     }
 
     /// The failed prolog for which the host is under suspicion or on trial.
     pub fn prolog_failure(&self, host: HostKey) -> Option<&PrologFailure> {
-        self.hook_faults.get(&host)?.prolog.as_ref()
+        self.hosts.hook_faults(host)?.prolog.as_ref()
     }
 
     pub(super) fn displaced_plan(&self, host: HostKey) -> Option<&PlannedDrain> {
-        self.hook_faults.get(&host)?.displaced_plan.as_ref()
+        self.hosts.hook_faults(host)?.displaced_plan.as_ref()
     }
 
     /// Whether a hook's report would change anything.
     pub fn is_new_hook_report(&self, host: HostKey, report: &HookReport) -> bool {
         let is_unhealthy =
-            self.hook_faults.get(&host).is_some_and(|faults| faults.health.is_some());
+            self.hosts.hook_faults(host).is_some_and(|faults| faults.health.is_some());
         match report {
             _ if self.host(host).is_none() || self.has_lasting_drain(host) => false,
             HookReport::Healthy => is_unhealthy,
@@ -160,7 +130,7 @@ impl Cluster {
         node: NodeKey,
         task: TaskKey,
     ) {
-        if self.hook_faults.is_empty() {
+        if !self.hosts.has_hook_faults() {
             return;
         }
 
@@ -181,10 +151,10 @@ impl Cluster {
         predicate: impl Fn(&PrologFailure) -> bool,
     ) -> Vec<HostKey> {
         let matching = self
-            .hook_faults
-            .iter()
+            .hosts
+            .all_hook_faults()
             .filter(|(_, faults)| faults.prolog.as_ref().is_some_and(&predicate));
-        matching.map(|(host, _)| *host).collect()
+        matching.map(|(host, _)| host).collect()
     }
 
     /// Concludes that the failed prologs were the fault of these hosts.
@@ -206,7 +176,7 @@ impl Cluster {
         host: HostKey,
         change: impl FnOnce(&mut HookFaults),
     ) {
-        let mut faults = self.hook_faults.get(&host).cloned().unwrap_or_default();
+        let mut faults = self.hosts.hook_faults(host).cloned().unwrap_or_default();
         let reason_before = faults.drain_reason().cloned();
         change(&mut faults);
 
@@ -241,8 +211,7 @@ impl Cluster {
         if has_lasting_drain || faults == HookFaults::default() {
             self.clear_hook_faults(context, host);
         } else {
-            context.put(keys::hook_faults(host), &faults);
-            self.hook_faults.insert(host, faults);
+            self.hosts.set_hook_faults(context, host, Some(faults));
         }
     }
 
@@ -268,8 +237,6 @@ impl Cluster {
         context: &mut ApplyContext,
         host: HostKey,
     ) {
-        if self.hook_faults.remove(&host).is_some() {
-            context.delete(keys::hook_faults(host));
-        }
+        self.hosts.set_hook_faults(context, host, None);
     }
 }

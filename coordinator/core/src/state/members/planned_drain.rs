@@ -1,43 +1,15 @@
 //! The time and reason of each host's drain. Before a planned drain, the planner starts a task on
 //! the host only if the task's time limit ends before the drain begins.
 
-use super::worker_history::HostEvent;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
-use crate::state::cluster::{Cluster, LoadError, StateEvent};
-use crate::state::index::Deadline;
-use crate::state::persistence::keys;
+use crate::state::cluster::Cluster;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
-use lote_types::format::printable;
+use crate::state::subjects::hosts::drains::{PlannedDrain, REASON_MAX};
 use lote_types::model::{HostKey, Timestamp};
-use serde::{Deserialize, Serialize};
 
-/// Maximum length of a drain's reason, in characters.
-const REASON_MAX: usize = 200;
 const DEFAULT_REASON: &str = "drained by an operator";
-
-/// When and why a host is drained. The record is kept until the host is resumed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlannedDrain {
-    pub at: Timestamp,
-    pub reason: String,
-    pub has_begun: bool,
-    /// Whether the host was drained because it failed, rather than by an operator.
-    pub is_fault: bool,
-}
-
-impl PlannedDrain {
-    pub(super) fn for_fault(now: Timestamp, reason: &str) -> PlannedDrain {
-        let reason = printable(reason, REASON_MAX);
-        PlannedDrain { at: now, reason, has_begun: true, is_fault: true }
-    }
-
-    /// A drain that was set aside, as it applies at this time.
-    pub(super) fn restored_at(self, now: Timestamp) -> PlannedDrain {
-        PlannedDrain { has_begun: self.at <= now, ..self }
-    }
-}
 
 impl Cluster {
     pub fn planned_drain(&self, host: HostKey) -> Option<&PlannedDrain> {
@@ -68,14 +40,14 @@ impl Cluster {
             is_fault: false,
         };
 
-        if let Some(host) = self.peers.get(peer).copied()
+        if let Some(host) = self.hosts.key_of(peer)
             && self.drain_after_reboot(context, host, &drain)
         {
             return Ok(CommandOutcome::Done);
         }
 
         self.set_maintenance(context, peer, has_begun)?;
-        let host = self.peers.get(peer).copied().ok_or(RefusalCode::Fenced)?;
+        let host = self.hosts.key_of(peer).ok_or(RefusalCode::Fenced)?;
         self.clear_hook_faults(context, host);
         self.set_drain(context, host, Some(drain));
         Ok(CommandOutcome::Done)
@@ -88,7 +60,7 @@ impl Cluster {
         peer: &str,
         begins: bool,
     ) -> Reply {
-        let host = self.peers.get(peer).copied();
+        let host = self.hosts.key_of(peer);
         // The drain for a reboot does not count, because it ends by itself.
         let drain = host.and_then(|host| match self.pending_reboot(host) {
             Some(reboot) => reboot.drain_afterwards.as_ref(),
@@ -107,7 +79,7 @@ impl Cluster {
         if let Some(host) = host {
             self.clear_hook_faults(context, host);
             if !begins {
-                self.forget_unfit_host(context, host);
+                self.jobs.forget_unfit_host(context, host, &self.pools);
             }
         }
 
@@ -163,48 +135,8 @@ impl Cluster {
         host: HostKey,
         drain: Option<PlannedDrain>,
     ) {
-        match (&drain, self.planned_drain(host)) {
-            (Some(drain), _) => context.put(keys::planned_drain(host), drain),
-            (None, Some(_)) => context.delete(keys::planned_drain(host)),
-            (None, None) => return,
+        if self.hosts.set_drain(context, host, drain) {
+            context.dispatch.extend(self.nodes_on_host(host).map(|node| node.pool));
         }
-
-        if drain.as_ref().is_some_and(|drain| drain.is_fault) {
-            context.event(StateEvent::HostFailed(host));
-        }
-        self.record_host_event(
-            context,
-            host,
-            drain.clone().map_or(HostEvent::Resumed, HostEvent::Drain),
-        );
-
-        self.index_drain(host, drain);
-        context.event(StateEvent::HostsChanged);
-        context.dispatch.extend(self.nodes_on_host(host).map(|node| node.pool));
-    }
-
-    pub(in crate::state) fn load_planned_drain(
-        &mut self,
-        host: HostKey,
-        drain: PlannedDrain,
-    ) -> Result<(), LoadError> {
-        if !self.hosts.contains_key(&host) {
-            return Err(LoadError::Inconsistent(format!(
-                "a drain is planned for host {host}, which does not exist"
-            )));
-        }
-
-        self.index_drain(host, Some(drain));
-        Ok(())
-    }
-
-    fn index_drain(&mut self, key: HostKey, drain: Option<PlannedDrain>) {
-        let Some(host) = self.hosts.get_mut(&key) else { return };
-        if let Some(old) = std::mem::replace(&mut host.drain, drain) {
-            self.deadlines.remove(&(old.at, Deadline::Drain(key)));
-        }
-
-        let pending = host.drain.iter().filter(|drain| !drain.has_begun);
-        self.deadlines.extend(pending.map(|drain| (drain.at, Deadline::Drain(key))));
     }
 }

@@ -9,54 +9,30 @@
 //! | an operator resumes or removes the host | the request ends |
 //! | an operator or a failed epilog also drains the host | that drain applies after the reboot |
 
-use super::planned_drain::PlannedDrain;
-use super::refuse;
-use super::worker_history::HostEvent;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::persistence::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, MembershipCode, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::protocols::REBOOT_PROTOCOL;
-use lote_types::model::{
-    BootReport, HostKey, MachineBoot, REBOOT_TIMEOUT_MS, RebootOrder, Timestamp,
-};
-use serde::{Deserialize, Serialize};
-
-/// A machine's current boot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BootRecord {
-    pub boot: MachineBoot,
-    /// How many other boots the worker has reported before.
-    pub reboots: u32,
-}
-
-/// A reboot that was requested and has not happened yet.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PendingReboot {
-    /// `None` until the machine is idle.
-    pub order: Option<RebootOrder>,
-    pub(super) drain_afterwards: Option<PlannedDrain>,
-}
-
-impl PendingReboot {
-    pub fn is_overdue(&self, now: Timestamp) -> bool {
-        self.order.is_some_and(|order| now.since_ms(order.issued) > REBOOT_TIMEOUT_MS)
-    }
-}
+use crate::state::subjects::hosts::drains::PlannedDrain;
+use crate::state::subjects::hosts::history::HostEvent;
+use crate::state::subjects::hosts::reboots::BootRecord;
+pub use crate::state::subjects::hosts::reboots::PendingReboot;
+use crate::state::subjects::members::refuse;
+use lote_types::model::{BootReport, HostKey, MachineBoot, RebootOrder};
 
 impl Cluster {
     pub fn boot_of(&self, host: HostKey) -> Option<&BootRecord> {
-        self.boots.get(&host)
+        self.hosts.get(&host)?.boot.as_ref()
     }
 
     pub fn pending_reboot(&self, host: HostKey) -> Option<&PendingReboot> {
-        self.reboots.get(&host)
+        self.hosts.pending_reboot(host)
     }
 
     pub fn pending_reboots(&self) -> impl Iterator<Item = (HostKey, &PendingReboot)> {
-        self.reboots.iter().map(|(host, reboot)| (*host, reboot))
+        self.hosts.pending_reboots()
     }
 
     /// Whether the worker is connected, and no task runs or can start on its machine.
@@ -73,8 +49,7 @@ impl Cluster {
     }
 
     fn other_workers_of_machine(&self, host: HostKey) -> impl Iterator<Item = &HostRecord> {
-        let hosts =
-            self.resource_accounting.hosts_of_machine(host).filter_map(|other| self.host(other));
+        let hosts = self.hosts.hosts_of_machine(host).filter_map(|other| self.host(other));
         hosts.filter(move |other| other.key != host && other.state != HostState::Lost)
     }
 
@@ -99,7 +74,7 @@ impl Cluster {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(message));
         }
         if let Some(overdue) = pending {
-            self.store_reboot(context, host, PendingReboot { order: None, ..overdue });
+            self.hosts.store_reboot(context, host, PendingReboot { order: None, ..overdue });
             return Ok(CommandOutcome::Done);
         }
 
@@ -108,7 +83,7 @@ impl Cluster {
         let reason =
             reason.map_or_else(|| "reboot".to_owned(), |reason| format!("reboot: {reason}"));
         self.plan_drain(context, peer, context.now, &reason)?;
-        self.store_reboot(context, host, PendingReboot { order: None, drain_afterwards });
+        self.hosts.store_reboot(context, host, PendingReboot { order: None, drain_afterwards });
         Ok(CommandOutcome::Done)
     }
 
@@ -153,8 +128,8 @@ impl Cluster {
 
         let boot = self.boot_of(host).ok_or(RefusalCode::Fenced)?.boot.id;
         reboot.order = Some(RebootOrder { boot, issued: context.now });
-        self.store_reboot(context, host, reboot);
-        self.record_host_event(context, host, HostEvent::RebootIssued);
+        self.hosts.store_reboot(context, host, reboot);
+        self.hosts.record_event(context, host, HostEvent::RebootIssued);
         Ok(CommandOutcome::Done)
     }
 
@@ -189,19 +164,14 @@ impl Cluster {
     }
 
     fn record_boot(&mut self, context: &mut ApplyContext, host: HostKey, boot: &MachineBoot) {
-        let stored = self.boot_of(host);
-        let has_rebooted = stored.is_some_and(|stored| stored.boot.id != boot.id);
-        let reboots = stored.map_or(0, |stored| stored.reboots.saturating_add(has_rebooted.into()));
-        let record = BootRecord { boot: boot.clone(), reboots };
-        context.put(keys::host_boot(host), &record);
-        self.boots.insert(host, record);
+        let has_rebooted = self.hosts.record_boot(context, host, boot);
         if !has_rebooted {
             return;
         }
 
-        let reboot = self.take_reboot(context, host);
+        let reboot = self.hosts.take_reboot(context, host);
         let was_requested = reboot.as_ref().is_some_and(|reboot| reboot.order.is_some());
-        self.record_host_event(
+        self.hosts.record_event(
             context,
             host,
             HostEvent::Rebooted { kernel: boot.kernel.clone(), was_requested },
@@ -215,13 +185,14 @@ impl Cluster {
     /// Called after a restore or recovery, because an operator may have taken a request back in the
     /// state that was lost.
     pub(super) fn cancel_reboots(&mut self, context: &mut ApplyContext) {
-        while let Some(host) = self.reboots.keys().next().copied() {
+        let hosts: Vec<HostKey> = self.pending_reboots().map(|(host, _)| host).collect();
+        for host in hosts {
             self.fail_reboot(context, host, "its reboot was cancelled by a restore of the cluster");
         }
     }
 
     fn fail_reboot(&mut self, context: &mut ApplyContext, host: HostKey, reason: &str) {
-        self.take_reboot(context, host);
+        self.hosts.take_reboot(context, host);
         self.replace_drain(context, host, Some(PlannedDrain::for_fault(context.now, reason)));
     }
 
@@ -234,7 +205,7 @@ impl Cluster {
     ) -> bool {
         let Some(reboot) = self.pending_reboot(host) else { return false };
         let reboot = PendingReboot { order: reboot.order, drain_afterwards: Some(drain.clone()) };
-        self.store_reboot(context, host, reboot);
+        self.hosts.store_reboot(context, host, reboot);
         true
     }
 
@@ -244,20 +215,5 @@ impl Cluster {
             Some(reboot) => reboot.drain_afterwards.as_ref().is_some_and(|drain| drain.has_begun),
             None => self.has_lasting_drain(host),
         }
-    }
-
-    fn store_reboot(&mut self, context: &mut ApplyContext, host: HostKey, reboot: PendingReboot) {
-        context.put(keys::reboot(host), &reboot);
-        self.reboots.insert(host, reboot);
-    }
-
-    pub(super) fn take_reboot(
-        &mut self,
-        context: &mut ApplyContext,
-        host: HostKey,
-    ) -> Option<PendingReboot> {
-        let reboot = self.reboots.remove(&host)?;
-        context.delete(keys::reboot(host));
-        Some(reboot)
     }
 }

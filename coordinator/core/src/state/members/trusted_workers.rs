@@ -1,26 +1,20 @@
 //! Decides which workers may vouch for users, that is, assert a user's identity. Root on a machine
 //! can act as any of its users, so an operator must first mark the worker as trusted.
 
-use super::refuse;
-use crate::state::accounts::access_tokens::OsUser;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::persistence::keys;
 use crate::state::records::TokenRecord;
 use crate::state::reply::{CommandOutcome, MembershipCode as Code, Reply};
+use crate::state::subjects::accounts::access::OsUser;
+use crate::state::subjects::members::refuse;
 use lote_types::model::{MemberRole, Timestamp, TokenId};
-
-/// An entry of the trusted set that is no peer's id. Nothing reads it, but it is among the rows that
-/// earlier logs produce.
-const TRUST_CONFIGURED_SENTINEL: &str = "";
 
 impl Cluster {
     /// Whether this worker may vouch for a user's identity. Workers of an embedded cluster always
     /// may: they run on the operator's own machine. A remote's workers never may.
     pub fn is_trusted(&self, peer: &str) -> bool {
-        self.is_local_worker(peer)
-            && (self.settings().is_none() || self.membership.trusted.contains(peer))
+        self.is_local_worker(peer) && (self.settings().is_none() || self.members.is_trusted(peer))
     }
 
     fn is_local_worker(&self, peer: &str) -> bool {
@@ -35,7 +29,7 @@ impl Cluster {
     }
 
     pub fn grants_trust(&self, token: TokenId) -> bool {
-        self.membership.trust_tokens.contains(&token)
+        self.members.grants_trust(token)
     }
 
     pub(in crate::state) fn add_trust_token(
@@ -58,8 +52,7 @@ impl Cluster {
         };
         self.add_token(context, record)?;
 
-        self.membership.trust_tokens.insert(id);
-        context.put(keys::trust_token(id), &id);
+        self.members.let_token_grant_trust(context, id);
         Ok(CommandOutcome::Done)
     }
 
@@ -86,48 +79,19 @@ impl Cluster {
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
 
-        self.set_trust(context, peer, is_trusted);
+        self.members.set_trust(context, peer, is_trusted, &mut self.hosts);
         Ok(CommandOutcome::Done)
-    }
-
-    pub(super) fn set_trust(&mut self, context: &mut ApplyContext, peer: &str, is_trusted: bool) {
-        if self.membership.trusted.insert(TRUST_CONFIGURED_SENTINEL.to_owned()) {
-            context.put(keys::trusted(TRUST_CONFIGURED_SENTINEL), &true);
-        }
-
-        if self.membership.trusted.contains(peer) != is_trusted
-            && let Some(host) = self.peers.get(peer).copied()
-        {
-            self.record_host_event(
-                context,
-                host,
-                super::worker_history::HostEvent::Trusted(is_trusted),
-            );
-        }
-
-        if !is_trusted {
-            self.distrust(context, peer);
-        } else if self.membership.trusted.insert(peer.to_owned()) {
-            context.put(keys::trusted(peer), &true);
-        }
-    }
-
-    /// Withdraws trust from a peer, even if the peer is no longer a member.
-    pub(super) fn distrust(&mut self, context: &mut ApplyContext, peer: &str) {
-        if self.membership.trusted.remove(peer) {
-            context.delete(keys::trusted(peer));
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::command::TokenClaim;
+    use crate::state::command::{Action, AdmissionRequest, TokenClaim};
+    use crate::state::members::ReplacementMode;
     use crate::state::records::ClusterSettings;
     use crate::state::reply::RefusalCode;
     use crate::state::testing::{World, coordinator, worker};
-    use crate::state::{Action, AdmissionRequest, ReplacementMode};
 
     #[test]
     fn a_token_grants_trust_once() {

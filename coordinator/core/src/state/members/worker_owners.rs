@@ -7,30 +7,18 @@
 //! The rule covers everything with which an owner can act on a machine: tasks, the start tasks of
 //! pools, and the results that a worker writes into folders.
 
-use super::refuse;
-use crate::state::accounts::access_tokens::check_user_name;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::persistence::keys;
+use crate::state::events::StateEvent;
 use crate::state::records::{JobRecord, PoolRecord, TokenRecord};
 use crate::state::reply::{CommandOutcome, MembershipCode, Refusal, RefusalCode, Reply};
+use crate::state::subjects::accounts::access::check_user_name;
+pub use crate::state::subjects::members::join_tokens::WorkerOwner;
+use crate::state::subjects::members::refuse;
 use lote_types::model::{AccountId, HostKey, MemberRole, Owner, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-
-/// The only owner whose jobs a worker runs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WorkerOwner {
-    /// The key holders of the first account, and of the accounts that the operator has declared
-    /// their own.
-    Operator,
-    /// The key holders of this account.
-    Account(AccountId),
-    /// The first user who signs in under this name.
-    User(String),
-}
 
 /// A join token whose workers serve one owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,15 +57,6 @@ impl fmt::Display for OwnerRemedy {
     }
 }
 
-#[derive(Debug, Clone, Default)]
-pub(super) struct WorkerOwners {
-    pub of_token: BTreeMap<TokenId, WorkerOwner>,
-    /// By peer id. A worker keeps its owner after its token is gone.
-    pub of_member: BTreeMap<String, WorkerOwner>,
-    /// The further accounts that belong to [`WorkerOwner::Operator`].
-    pub own_accounts: BTreeSet<AccountId>,
-}
-
 impl Cluster {
     /// Returns `None` if the worker serves everybody.
     pub fn worker_owner(&self, host: HostKey) -> Option<&WorkerOwner> {
@@ -86,19 +65,19 @@ impl Cluster {
         }
 
         let peer = &self.host(host)?.peer;
-        let has_single_user = self.resource_accounting.single_user_hosts.contains(&host)
-            || self.remote_of_peer(peer).is_some();
-        let named = self.membership.owners.of_member.get(peer);
+        let has_single_user =
+            self.hosts.with_single_user().contains(&host) || self.remote_of_peer(peer).is_some();
+        let named = self.members.owner_of(peer);
         named.or(has_single_user.then_some(&WorkerOwner::Operator))
     }
 
     pub fn token_owner(&self, token: TokenId) -> Option<&WorkerOwner> {
-        self.membership.owners.of_token.get(&token)
+        self.members.token_owner(token)
     }
 
     /// Whether this is the first account, or one that the operator has declared their own.
     pub fn is_own_account(&self, account: AccountId) -> bool {
-        self.operator() == Some(account) || self.membership.owners.own_accounts.contains(&account)
+        self.operator() == Some(account) || self.accounts.is_declared_own(account)
     }
 
     /// Whether there are workers, and none of them could serve a new account.
@@ -158,8 +137,8 @@ impl Cluster {
     /// that name them.
     pub(in crate::state) fn is_served_everywhere(&self, job: &JobRecord) -> bool {
         let is_of_operator = || self.is_own_account(job.account) && self.owner(job.key).is_none();
-        self.membership.owners.of_member.is_empty()
-            && (self.resource_accounting.single_user_hosts.is_empty() || is_of_operator())
+        !self.members.has_owned_workers()
+            && (self.hosts.with_single_user().is_empty() || is_of_operator())
     }
 
     pub(in crate::state) fn add_owned_token(
@@ -183,15 +162,14 @@ impl Cluster {
         };
         self.add_token(context, record)?;
 
-        context.put(keys::token_owner(token.id), &(token.id, &token.owner));
-        self.membership.owners.of_token.insert(token.id, token.owner.clone());
+        self.members.set_token_owner(context, token.id, token.owner.clone());
         Ok(CommandOutcome::Done)
     }
 
     /// Refuses a token that would give a member another owner, who would find the files of the
     /// first.
     pub(super) fn check_same_owner(&self, peer: &str, token: TokenId) -> Result<(), Refusal> {
-        let owner = self.membership.owners.of_member.get(peer);
+        let owner = self.members.owner_of(peer);
         if self.member(peer).is_none() || owner == self.token_owner(token) {
             return Ok(());
         }
@@ -203,25 +181,6 @@ impl Cluster {
         Err(refuse(MembershipCode::MemberRoleMismatch, detail))
     }
 
-    /// Gives a new member the owner that its token names, if any.
-    pub(super) fn record_member_owner(
-        &mut self,
-        context: &mut ApplyContext,
-        peer: &str,
-        token: TokenId,
-    ) {
-        if let Some(owner) = self.token_owner(token).cloned() {
-            context.put(keys::member_owner(peer), &(peer, &owner));
-            self.membership.owners.of_member.insert(peer.to_owned(), owner);
-        }
-    }
-
-    pub(super) fn forget_member_owner(&mut self, context: &mut ApplyContext, peer: &str) {
-        if self.membership.owners.of_member.remove(peer).is_some() {
-            context.delete(keys::member_owner(peer));
-        }
-    }
-
     /// Declares the command's account to be the operator's own, or withdraws that.
     pub(in crate::state) fn set_own_account(
         &mut self,
@@ -231,26 +190,11 @@ impl Cluster {
         let account = context.account;
         self.account(account).ok_or(RefusalCode::AccountNotFound)?;
 
-        if is_own {
-            self.membership.owners.own_accounts.insert(account);
-            context.put(keys::own_account(account), &account);
-        } else {
-            self.forget_own_account(context, account);
-        }
+        self.accounts.declare_own(context, account, is_own);
 
         context.dispatch.extend(self.pools(account, None).map(|pool| pool.key));
         context.event(StateEvent::HostsChanged);
         Ok(CommandOutcome::Done)
-    }
-
-    pub(in crate::state) fn forget_own_account(
-        &mut self,
-        context: &mut ApplyContext,
-        account: AccountId,
-    ) {
-        if self.membership.owners.own_accounts.remove(&account) {
-            context.delete(keys::own_account(account));
-        }
     }
 }
 

@@ -13,66 +13,36 @@
 //! A host in *maintenance* gets no new nodes either, but stays a member and keeps its nodes: they
 //! are offline once their tasks have ended, and take tasks again afterwards.
 
-use super::refuse;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
-use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::persistence::keys;
+use crate::state::cluster::Cluster;
+use crate::state::events::StateEvent;
 use crate::state::records::MemberRecord;
 use crate::state::reply::{CommandOutcome, MembershipCode as Code, Refusal, Reply};
-use lote_types::model::{DeallocationOption, HostKey, MemberRole, Timestamp};
-use serde::{Deserialize, Serialize};
-
-/// Why a host gets no new nodes. The first two variants replaced a boolean and keep its encoding.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum DrainGoal {
-    Leaves,
-    /// The host is no longer a member.
-    IsOut,
-    Stays,
-    /// A task has ended without the host, which therefore keeps its nodes until it returns. If it
-    /// left now, a retry could not tell that the first copy may still be writing.
-    LeavesOnReturn,
-}
-
-/// A host that gets no new nodes, because it is being removed or is in maintenance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) struct Draining {
-    since: Timestamp,
-    aim: DrainGoal,
-}
+use crate::state::subjects::hosts::drains::DrainGoal;
+use crate::state::subjects::members::refuse;
+use lote_types::model::{DeallocationOption, HostKey, MemberRole};
 
 impl Cluster {
     /// Whether this host gets no new nodes, because it is being removed or is in maintenance.
     pub fn is_draining(&self, host: HostKey) -> bool {
-        self.membership.draining.contains_key(&host)
+        self.hosts.drain_goal(host).is_some()
     }
 
     /// Whether the host gets no nodes, but stays a member.
     pub fn is_in_maintenance(&self, host: HostKey) -> bool {
-        self.membership.draining.get(&host).is_some_and(|draining| draining.aim == DrainGoal::Stays)
+        self.hosts.drain_goal(host) == Some(DrainGoal::Stays)
     }
 
     pub(in crate::state) fn leaves_on_return(&self, host: HostKey) -> bool {
-        let draining = self.membership.draining.get(&host);
-        draining.is_some_and(|draining| draining.aim == DrainGoal::LeavesOnReturn)
-    }
-
-    /// Makes the host's removal, if one has begun, wait for its return or for force.
-    pub(in crate::state) fn delay_removal(&mut self, context: &mut ApplyContext, host: HostKey) {
-        if let Some(draining) = self.membership.draining.get_mut(&host)
-            && draining.aim == DrainGoal::Leaves
-        {
-            draining.aim = DrainGoal::LeavesOnReturn;
-            context.put(keys::draining(host), draining);
-        }
+        self.hosts.drain_goal(host) == Some(DrainGoal::LeavesOnReturn)
     }
 
     /// Has the nodes of delayed removals looked at again when the command ends. They are already
     /// leaving, so nothing else would notice that they need not wait any longer.
     pub(in crate::state) fn review_delayed_removals(&self, context: &mut ApplyContext) {
-        let hosts = self.membership.draining.keys().filter(|host| self.leaves_on_return(**host));
-        context.nodes.extend(hosts.flat_map(|host| self.nodes_on_host(*host)).map(|node| node.key));
+        let hosts = self.hosts.values().filter(|host| self.leaves_on_return(host.record.key));
+        context.nodes.extend(hosts.flat_map(|host| &host.nodes).copied());
     }
 
     /// Looks up a worker by peer id.
@@ -96,8 +66,10 @@ impl Cluster {
         begins: bool,
     ) -> Reply {
         let name = self.find_worker(peer)?.name.clone();
-        let host =
-            self.peers.get(peer).and_then(|key| Some((*key, self.hosts.get(key)?.nodes.clone())));
+        let host = self
+            .hosts
+            .key_of(peer)
+            .and_then(|key| Some((key, self.hosts.get(&key)?.nodes.clone())));
         let not_joined = || refuse(Code::MemberNotFound, format!("`{name}` has not joined yet"));
         let (key, nodes) = host.ok_or_else(not_joined)?;
 
@@ -105,17 +77,13 @@ impl Cluster {
             self.set_drain(context, key, None);
         }
 
-        match (self.membership.draining.get(&key).map(|draining| draining.aim), begins) {
+        match (self.hosts.drain_goal(key), begins) {
             (Some(DrainGoal::Leaves | DrainGoal::LeavesOnReturn | DrainGoal::IsOut), _) => {
                 return Err(refuse(Code::MemberLeaving, format!("`{name}` is being removed")));
             }
             (Some(DrainGoal::Stays), true) | (None, false) => return Ok(CommandOutcome::Done),
-            (None, true) => {
-                let draining = Draining { since: context.now, aim: DrainGoal::Stays };
-                context.put(keys::draining(key), &draining);
-                self.membership.draining.insert(key, draining);
-            }
-            (Some(DrainGoal::Stays), false) => self.clear_draining(context, key),
+            (None, true) => self.hosts.begin_draining(context, key, DrainGoal::Stays),
+            (Some(DrainGoal::Stays), false) => self.hosts.clear_draining(context, key),
         }
 
         context.event(StateEvent::HostsChanged);
@@ -133,24 +101,22 @@ impl Cluster {
 
     /// Removes all nodes from a host. Their pools create replacements on other hosts.
     fn drain_nodes(&mut self, context: &mut ApplyContext, key: HostKey, goal: DrainGoal) {
-        self.take_reboot(context, key);
+        self.hosts.take_reboot(context, key);
         self.clear_hook_faults(context, key);
         self.review_delayed_removals(context);
 
-        let draining = Draining { since: context.now, aim: goal };
-        context.put(keys::draining(key), &draining);
-        self.membership.draining.insert(key, draining);
+        self.hosts.begin_draining(context, key, goal);
         context.event(StateEvent::HostsChanged);
 
         let Some(host) = self.hosts.get(&key) else { return };
         let peer = host.record.peer.clone();
         let nodes = host.nodes.clone();
         if goal == DrainGoal::IsOut {
-            self.remove_from_allow_list(context, &peer);
+            self.members.remove(context, &peer, &mut self.hosts);
         }
 
         for node in nodes {
-            if let Some(pool) = self.nodes.get(node).map(|node| node.record.pool) {
+            if let Some(pool) = self.pools.node(node).map(|node| node.record.pool) {
                 self.refill_pool(context, pool);
             }
             // Cannot fail: the node exists.
@@ -165,7 +131,7 @@ impl Cluster {
         forced: bool,
     ) -> Reply {
         self.find_worker(peer)?;
-        let host = self.peers.get(peer).and_then(|key| Some((*key, self.hosts.get(key)?)));
+        let host = self.hosts.key_of(peer).and_then(|key| Some((key, self.hosts.get(&key)?)));
         let nodes: Vec<_> = host.iter().flat_map(|(_, host)| host.nodes.iter().copied()).collect();
         let Some((key, _)) = host.filter(|_| !nodes.is_empty()) else {
             self.drop_member(context, peer);
@@ -180,12 +146,7 @@ impl Cluster {
     /// Called after a host's node was removed. Removes a draining host from the cluster once its
     /// last node is gone.
     pub(in crate::state) fn on_node_removed(&mut self, context: &mut ApplyContext, host: HostKey) {
-        let Some(draining) = self
-            .membership
-            .draining
-            .get(&host)
-            .copied()
-            .filter(|draining| draining.aim != DrainGoal::Stays)
+        let Some(goal) = self.hosts.drain_goal(host).filter(|goal| *goal != DrainGoal::Stays)
         else {
             return;
         };
@@ -196,18 +157,11 @@ impl Cluster {
         };
 
         let peer = record.peer.clone();
-        self.clear_draining(context, host);
+        self.hosts.clear_draining(context, host);
         // Do not remove a force-removed worker a second time: it may have rejoined by now.
-        if draining.aim != DrainGoal::IsOut {
+        if goal != DrainGoal::IsOut {
             self.drop_member(context, &peer);
         }
         context.event(StateEvent::HostsChanged);
-    }
-
-    pub(in crate::state) fn clear_draining(&mut self, context: &mut ApplyContext, host: HostKey) {
-        self.take_reboot(context, host);
-        if self.membership.draining.remove(&host).is_some() {
-            context.delete(keys::draining(host));
-        }
     }
 }

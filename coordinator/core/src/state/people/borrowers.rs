@@ -5,11 +5,11 @@
 //! So the start or the preemption of such a task changes the status of no other task, and two jobs
 //! cannot preempt each other in turn.
 
-use super::{HeldAmounts, Person};
 use crate::state::cluster::Cluster;
-use crate::state::index::IndexedJob;
-use crate::state::records::TaskRecord;
+use crate::state::records::{Person, TaskRecord};
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::usage::amounts::HeldAmounts;
 use lote_types::model::{AccountId, JobKey, Resources, TaskKey, Timestamp};
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -123,7 +123,7 @@ impl Cluster {
     }
 
     fn borrowers_by_owner(&self, account: AccountId) -> BTreeMap<Person, OwnerBorrowers> {
-        let keys = self.accounts.get(&account).into_iter().flat_map(|entry| &entry.jobs_on_nodes);
+        let keys = self.jobs.of_account(account).into_iter().flat_map(|entry| &entry.jobs_on_nodes);
         let jobs = keys.filter_map(|key| self.jobs.get(key));
 
         let mut owners = BTreeMap::<Person, OwnerBorrowers>::new();
@@ -152,7 +152,7 @@ impl Cluster {
         job: &IndexedJob,
         jobs: &[JobKey],
     ) -> BTreeMap<TaskKey, ExceededLimits> {
-        let account = self.accounts.get(&job.record.account);
+        let account = self.usage.of_account(job.record.account);
         let usage = account.and_then(|account| account.recent_usage.get(&job.owner));
         let held = usage.map(|usage| usage.held.work).unwrap_or_default();
 

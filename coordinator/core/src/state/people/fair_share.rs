@@ -1,15 +1,15 @@
 //! The rules of fair share, and each user's score. `scheduling::order` serves users by that score.
 
-use super::recent_usage::{DecayingUsage, FairShareRules, fair_share_score};
-use super::{ComputeAmount, HeldAmounts, HeldResources, Person};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::index::IndexedJob;
-use crate::state::persistence::keys;
-use crate::state::query::{ReadyJob, ReadyPool};
-use crate::state::queue::PoolQueue;
+use crate::state::query::ReadyPool;
+use crate::state::records::Person;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::jobs::queue::{PoolQueue, ReadyJob};
+use crate::state::subjects::usage::amounts::{ComputeAmount, HeldAmounts, HeldResources};
+use crate::state::subjects::usage::decay::{FairShareRules, fair_share_score};
 use lote_types::model::{AccountId, JobKey, TaskResources, Timestamp};
 
 /// One user's recent usage and currently held resources, which decide the fair-share order.
@@ -24,7 +24,7 @@ pub struct PersonUsage {
 
 impl Cluster {
     pub fn fair_share_rules(&self) -> FairShareRules {
-        self.fair_share_rules
+        self.usage.fair_share_rules()
     }
 
     /// Sets the fair-share rules. Usage up to now is counted by the old rules.
@@ -45,45 +45,30 @@ impl Cluster {
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
         }
 
-        let now = self.meta.clock;
-        let old_rules = self.fair_share_rules;
-        for (key, account) in &mut self.accounts {
-            // Skip users without usage: they have no stored row, so a restarted replica may not
-            // know them.
-            let with_usage = account
-                .recent_usage
-                .iter_mut()
-                .filter(|(_, recent)| recent.used() != DecayingUsage::default());
-            for (person, recent) in with_usage {
-                recent.advance(now, old_rules);
-                if !std::mem::replace(&mut recent.is_changed, true) {
-                    self.people_changed.push((*key, person.clone()));
-                }
-            }
-        }
-
-        self.fair_share_rules = rules;
-        context.put(keys::fair_share_rules(), &rules);
+        self.usage.set_fair_share_rules(context, rules);
         Ok(CommandOutcome::Done)
     }
 
     fn person_usage(&self, account: AccountId, person: &Person, now: Timestamp) -> PersonUsage {
         let usage =
-            self.accounts.get(&account).and_then(|account| account.recent_usage.get(person));
-        let used = usage.map_or(0, |recent| recent.usage_at(now, self.fair_share_rules));
+            self.usage.of_account(account).and_then(|account| account.recent_usage.get(person));
+        let used = usage.map_or(0, |recent| recent.usage_at(now, self.usage.fair_share_rules()));
         let held = usage.map(|recent| recent.held.work).unwrap_or_default();
         PersonUsage {
             person: person.clone(),
             used,
             has: held.amount,
-            score: fair_share_score(used, held, self.fair_share_rules),
+            score: fair_share_score(used, held, self.usage.fair_share_rules()),
         }
     }
 
     /// The recent usage of an account's users, in fair-share order (lowest first).
     pub fn people(&self, account: AccountId, now: Timestamp) -> Vec<PersonUsage> {
-        let people =
-            self.accounts.get(&account).into_iter().flat_map(|account| account.recent_usage.keys());
+        let people = self
+            .usage
+            .of_account(account)
+            .into_iter()
+            .flat_map(|account| account.recent_usage.keys());
         let mut people: Vec<_> =
             people.map(|person| self.person_usage(account, person, now)).collect();
         people.sort_by_key(|usage| usage.score);
@@ -106,7 +91,7 @@ impl<'a> ReadyPool<'a> {
 
     /// The resources that a user's tasks hold on nodes.
     pub fn held(&self, person: &Person) -> HeldResources {
-        let account = self.cluster.accounts.get(&self.pool.account);
+        let account = self.cluster.usage.of_account(self.pool.account);
         let usage = account.and_then(|account| account.recent_usage.get(person));
         usage.map(|recent| recent.held.clone()).unwrap_or_default()
     }
@@ -118,12 +103,12 @@ impl<'a> ReadyPool<'a> {
 
     /// A user's fair-share score; the lowest goes first. `held` includes assignments in flight.
     pub(crate) fn fair_share_score(&self, recent_usage: u64, held: HeldAmounts) -> u64 {
-        fair_share_score(recent_usage, held, self.cluster.fair_share_rules)
+        fair_share_score(recent_usage, held, self.cluster.usage.fair_share_rules())
     }
 
     /// Whether any per-user limit is set.
     pub fn has_shares(&self) -> bool {
-        !self.cluster.user_limits.is_empty()
+        !self.cluster.usage.user_limits().is_empty()
     }
 
     /// The resources that each task of a job requests beyond slots.
@@ -137,7 +122,7 @@ impl<'a> ReadyPool<'a> {
         let cluster = self.cluster;
         let node = cluster.pools.get(&self.pool.key).and_then(|pool| pool.nodes.first());
         let job_and_node =
-            cluster.jobs.get(&job).zip(node.and_then(|node| cluster.nodes.get(*node)));
+            cluster.jobs.get(&job).zip(node.and_then(|node| cluster.pools.node(*node)));
         job_and_node.map_or(Default::default(), |(job, node)| {
             (cluster.amounts_on_node(job, node, slots), job.limits())
         })
@@ -151,7 +136,7 @@ impl<'a> ReadyPool<'a> {
         amounts: HeldAmounts,
         held: &HeldResources,
     ) -> bool {
-        let job: Option<&IndexedJob> = self.cluster.jobs.get(&job).map(Box::as_ref);
+        let job: Option<&IndexedJob> = self.cluster.jobs.get(&job);
         job.is_some_and(|job| self.cluster.find_exceeded_user_limit(job, amounts, held).is_none())
     }
 }

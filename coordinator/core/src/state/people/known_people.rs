@@ -1,82 +1,33 @@
 //! The people who have signed in: which user id each name stands for, and whom an operator has
 //! removed.
 
-use crate::state::accounts::access_tokens::{OsUser, check_user_name};
-use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::persistence::keys;
-use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::accounts::access::OsUser;
+use crate::state::subjects::accounts::people::PersonRecord;
+pub use crate::state::subjects::accounts::people::{PEOPLE_MAX, PersonChange};
 use lote_types::model::Owner;
-use serde::{Deserialize, Serialize};
-
-pub const PEOPLE_MAX: usize = 100_000;
-
-/// The cluster's record of a user name.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PersonRecord {
-    /// The first user id that signed in under this name; see [`Owner`].
-    pub first_id: Option<u32>,
-    pub is_removed: bool,
-}
-
-/// A change to a user's record. Add new variants only at the end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PersonChange {
-    SignIn { id: u32 },
-    Remove,
-    Allow,
-}
 
 impl Cluster {
-    pub(in crate::state) fn change_person(
-        &mut self,
-        context: &mut ApplyContext,
-        name: &str,
-        change: PersonChange,
-    ) -> Reply {
-        let refuse =
-            |reason: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
-        check_user_name(name)?;
-        let existing = self.person_records.get(name).copied();
-        if existing.is_none() && self.person_records.len() >= PEOPLE_MAX {
-            return refuse(StoredMessage::TooManyUsers { max: PEOPLE_MAX }.text(context.version));
-        }
-
-        let mut record = existing.unwrap_or_default();
-        match change {
-            PersonChange::SignIn { id } => record.first_id = record.first_id.or(Some(id)),
-            PersonChange::Remove => record.is_removed = true,
-            PersonChange::Allow if existing.is_none() => {
-                return refuse(StoredMessage::UnknownUser { name }.text(context.version));
-            }
-            PersonChange::Allow => record.is_removed = false,
-        }
-
-        context.put(keys::person(name), &record);
-        self.person_records.insert(name.to_owned(), record);
-        Ok(CommandOutcome::Done)
-    }
-
     pub fn roster(&self) -> impl Iterator<Item = (&str, PersonRecord)> {
-        self.person_records.iter().map(|(name, record)| (name.as_str(), *record))
+        self.accounts.people()
     }
 
     /// Whether users may have left files on the nodes, or soon will: one has signed in, or a worker
     /// runs tasks as their owners. Clusters below version 11 do not record who signs in.
     pub fn may_have_users(&self) -> bool {
-        !self.person_records.is_empty()
-            || !self.resource_accounting.hosts_for_people.is_empty()
+        self.accounts.people().next().is_some()
+            || self.hosts.any_runs_people()
             || self.version() < since::KNOWN_USERS
     }
 
     pub fn is_removed(&self, name: &str) -> bool {
-        self.person_records.get(name).is_some_and(|record| record.is_removed)
+        self.accounts.person(name).is_some_and(|record| record.is_removed)
     }
 
     fn first_id(&self, name: &str) -> Option<u32> {
-        self.person_records.get(name)?.first_id
+        self.accounts.person(name)?.first_id
     }
 
     /// Whether [`PersonChange::SignIn`] has to be proposed before this user acts.

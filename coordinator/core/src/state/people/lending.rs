@@ -2,29 +2,18 @@
 //! against their owner's limits on cores, memory and GPUs. The tasks by which an owner then exceeds
 //! a limit lose the protection of their priority; `borrowers` finds them.
 
-use super::HeldAmounts;
 use super::borrowers::ExceededLimits;
 use super::user_limits::{CORES, GPUS, MEMORY, UserLimit};
-use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::IndexedJob;
-use crate::state::persistence::keys;
 use crate::state::query::WaitReason;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::usage::amounts::HeldAmounts;
 use lote_types::model::{PoolKey, TaskKey};
 
 impl Cluster {
-    /// Records the last job that keeps the rules of the releases for preemptible tasks.
-    pub(in crate::state) fn enable_lending(&mut self, context: &mut ApplyContext) {
-        if self.last_job_before_lending.is_none() {
-            self.last_job_before_lending = Some(self.meta.last_job);
-            context.put(keys::last_job_before_lending(), &self.meta.last_job);
-        }
-    }
-
     /// Whether the job is preemptible, and was made at cluster version 12 or later.
     pub(in crate::state) fn yields_to_later_jobs(&self, job: &IndexedJob) -> bool {
-        job.is_preemptible()
-            && self.last_job_before_lending.is_some_and(|last| job.record.key > last)
+        job.is_preemptible() && self.jobs.was_made_with_lending(job.record.key)
     }
 
     pub(in crate::state) fn pool_lends(&self, pool: PoolKey) -> bool {
@@ -74,7 +63,7 @@ impl Cluster {
         let borrowed = amounts.minus(amounts.without_borrowed());
         let total = held.plus(amounts);
         let exceeds = |name: &str| {
-            self.user_limits.get(name).is_some_and(|per_user| {
+            self.usage.user_limits().get(name).is_some_and(|per_user| {
                 self.limit_thousandths(name, borrowed) > 0
                     && self.limit_thousandths(name, total) > u64::from(*per_user) * 1_000
             })

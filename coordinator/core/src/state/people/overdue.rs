@@ -5,17 +5,16 @@
 //! per user and hour gets this precedence. Otherwise an old sweep would take every GPU that comes
 //! free, and switch fair share off.
 
-use super::{HeldAmounts, Person};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::IndexedJob;
-use crate::state::persistence::keys;
 use crate::state::query::ReadyPool;
-use crate::state::queue::{JobShape, SameShapeJobs};
+use crate::state::records::Person;
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::jobs::queue::{JobShape, SameShapeJobs};
+use crate::state::subjects::usage::amounts::HeldAmounts;
 use lote_types::model::{AccountId, JobKey, Timestamp};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 /// Minimum time between two starts of one user's overdue tasks.
 const OVERDUE_COOLDOWN_MS: u64 = 3_600_000;
@@ -28,51 +27,9 @@ const SWEEP_TASKS: u64 = 16;
 /// time that they lose their place.
 const SMALL_SWEEP_TASKS: u64 = 4;
 
-/// Counts one user's tasks by their size: millicores, memory and GPUs.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::state) struct TaskSizes(BTreeMap<[u64; 3], u32>);
-
-impl TaskSizes {
-    fn size(amounts: HeldAmounts) -> [u64; 3] {
-        [amounts.amount.millicores, amounts.memory_mib, amounts.amount.gpus]
-    }
-
-    /// Adds a task (`is_added`), or removes one.
-    pub fn shift(&mut self, amounts: HeldAmounts, is_added: bool) {
-        if amounts == HeldAmounts::default() {
-            return;
-        }
-
-        let size = TaskSizes::size(amounts);
-        let count = self.0.entry(size).or_default();
-        *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
-        if *count == 0 {
-            self.0.remove(&size);
-        }
-    }
-
-    fn has_at_least(&self, amounts: HeldAmounts) -> bool {
-        let minimum = TaskSizes::size(amounts);
-        self.0.keys().any(|size| size.iter().zip(minimum).all(|(held, minimum)| *held >= minimum))
-    }
-}
-
 impl IndexedJob {
-    /// The time since which the job has waited only for capacity or a limit. Valid while the job is
-    /// queued.
-    pub fn waiting_since(&self) -> Timestamp {
-        self.record.state_changed.max(self.ready_since.unwrap_or_default())
-    }
-
     pub fn is_preemptible(&self) -> bool {
         self.request().is_some_and(|demand| demand.is_preemptible)
-    }
-
-    /// Deletes the row that [`Cluster::record_ready_since`] wrote for a job that is removed.
-    pub fn delete_ready_since(&self, context: &mut ApplyContext) {
-        if self.ready_since.is_some() {
-            context.delete(keys::ready_since(self.record.account, self.record.key));
-        }
     }
 }
 
@@ -83,25 +40,19 @@ impl Cluster {
         let enters_queue = |job: &&IndexedJob| {
             job.queued.is_none() && job.may_start() && context.now > job.waiting_since()
         };
-        let Some(job) = self.jobs.get(&key).map(Box::as_ref).filter(enters_queue) else { return };
+        let Some(job) = self.jobs.get(&key).filter(enters_queue) else { return };
 
         let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
         let claims_resources =
             job.request().is_some() || pool.is_some_and(|pool| pool.spec.follows_machines);
-        if claims_resources
-            && context.version >= since::OVERDUE_JOBS
-            && let Some(job) = self.jobs.get_mut(&key)
-        {
-            context.put(
-                keys::ready_since(job.record.account, key),
-                job.ready_since.insert(context.now),
-            );
+        if claims_resources && context.version >= since::OVERDUE_JOBS {
+            self.jobs.begin_waiting(context, key);
         }
     }
 
     /// When an overdue job of the user last started a task.
     pub fn last_overdue_start(&self, account: AccountId, person: &Person) -> Option<Timestamp> {
-        self.accounts.get(&account)?.overdue_starts.get(person).copied()
+        self.usage.of_account(account)?.overdue_starts.get(person).copied()
     }
 
     /// Returns the user's overdue job, if any, and the time by which it ranks among overdue jobs.
@@ -160,10 +111,7 @@ impl Cluster {
                 .overdue_job(account, &job.owner, context.now)
                 .is_some_and(|(_, overdue)| overdue == key)
         {
-            context.put(keys::overdue_start(account, job.owner.as_deref()), &self.meta.clock);
-            if let Some(account) = self.accounts.get_mut(&account) {
-                account.overdue_starts.insert(job.owner.clone(), context.now);
-            }
+            self.usage.record_overdue_start(context, job);
         }
     }
 }
@@ -215,8 +163,8 @@ impl<'a> ReadyPool<'a> {
         for (since, job) in self.long_waiting_jobs(jobs, now) {
             let owner_usage = self
                 .cluster
-                .accounts
-                .get(&self.pool.account)?
+                .usage
+                .of_account(self.pool.account)?
                 .recent_usage
                 .get(self.cluster.person(job));
             let mut sizes = self.next_sizes(job).peekable();

@@ -4,17 +4,17 @@
 //! Operators set them like the limits of [`super::user_limits`]. A task beyond such a limit waits;
 //! a request beyond a quota is refused.
 
-use crate::state::applying::apply_context::ApplyContext;
+use crate::state::applying::apply_context::{ApplyContext, LogStamp};
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::blobs::BlobAction;
-use crate::state::cluster::{Cluster, LogStamp};
+use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
-use crate::state::index::{IndexedAccount, IndexedJob};
 use crate::state::reply::{Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::account_jobs::QueuedCounts;
 use crate::state::{ARRAY_MAX, JOBS_ACTIVE_MAX};
 use lote_types::model::jobs::task_resources::STORAGE_QUOTA;
-use lote_types::model::{AccountId, JobState, Mib};
+use lote_types::model::{AccountId, Mib};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Quota {
@@ -75,54 +75,6 @@ impl Quota {
     }
 }
 
-/// One person's open jobs and waiting tasks in an account. Derived from the records.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct QueuedCounts {
-    pub jobs: u32,
-    pub tasks: u64,
-}
-
-impl QueuedCounts {
-    pub(in crate::state) fn for_schedule(is_counted: bool) -> QueuedCounts {
-        QueuedCounts { jobs: is_counted.into(), tasks: 0 }
-    }
-}
-
-impl IndexedJob {
-    pub(in crate::state) fn queued(&self) -> QueuedCounts {
-        let is_open = !matches!(self.record.state, JobState::Completed | JobState::Deleting);
-        QueuedCounts {
-            jobs: crate::state::jobs::indexing::counts_as_active(&self.record).into(),
-            tasks: if is_open { self.record.counts.active } else { 0 },
-        }
-    }
-}
-
-impl IndexedAccount {
-    /// Updates the counters after a job or schedule has changed.
-    pub(in crate::state) fn update_queued_counts(
-        &mut self,
-        owner: &super::Person,
-        before: QueuedCounts,
-        after: QueuedCounts,
-    ) {
-        self.jobs_active = self.jobs_active.saturating_add(after.jobs).saturating_sub(before.jobs);
-
-        let Some(owner) = owner.as_ref().filter(|_| before != after) else { return };
-        let sum = self.queued.entry(owner.clone()).or_default();
-        sum.jobs = sum.jobs.saturating_add(after.jobs).saturating_sub(before.jobs);
-        sum.tasks = sum.tasks.saturating_add(after.tasks).saturating_sub(before.tasks);
-        if *sum == QueuedCounts::default() {
-            self.queued.remove(owner);
-        }
-    }
-
-    /// The active jobs and schedules that belong to no person.
-    pub(in crate::state) fn own_active_jobs(&self) -> u32 {
-        self.queued.values().fold(self.jobs_active, |own, person| own.saturating_sub(person.jobs))
-    }
-}
-
 impl Cluster {
     /// Returns the quota with this name. An existing named limit takes precedence, because older
     /// releases allowed any name for a limit.
@@ -134,8 +86,11 @@ impl Cluster {
     }
 
     fn quota(&self, quota: Quota) -> Option<u32> {
-        let configured =
-            self.user_limits.get(quota.name()).filter(|_| self.quota_named(quota.name()).is_some());
+        let configured = self
+            .usage
+            .user_limits()
+            .get(quota.name())
+            .filter(|_| self.quota_named(quota.name()).is_some());
         configured.copied().or(quota.by_default())
     }
 
@@ -163,8 +118,8 @@ impl Cluster {
     }
 
     pub fn queued(&self, account: AccountId, person: &str) -> QueuedCounts {
-        self.accounts
-            .get(&account)
+        self.jobs
+            .of_account(account)
             .and_then(|account| account.queued.get(person))
             .copied()
             .unwrap_or_default()
@@ -177,7 +132,7 @@ impl Cluster {
         owner: Option<&str>,
         added: u64,
     ) -> Result<(), Refusal> {
-        let account_state = self.accounts.get(&account).ok_or(RefusalCode::AccountNotFound)?;
+        let account_state = self.jobs.of_account(account).ok_or(RefusalCode::AccountNotFound)?;
         let active = match owner {
             _ if self.version() < since::USER_QUOTAS => account_state.jobs_active,
             None => account_state.own_active_jobs(),
@@ -214,7 +169,7 @@ impl Cluster {
         let is_owners_job = |job| {
             self.owner(job) == owner && self.job(job).is_some_and(|job| job.account == account)
         };
-        let pending_array_tasks = self.cursors.keys().map(|cursor| match *cursor {
+        let pending_array_tasks = self.cursors().map(|cursor| match cursor {
             CursorKey::Array(job) if is_owners_job(job) => self.array_left(job),
             _ => 0,
         });

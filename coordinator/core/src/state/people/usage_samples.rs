@@ -4,118 +4,18 @@
 //! sample is therefore valid for every full minute since the previous sample, and nothing is
 //! written while nothing changes.
 
-use super::recent_usage::RecentUsage;
-use super::{ComputeAmount, Person};
 use crate::state::cluster::Cluster;
+pub use crate::state::subjects::usage::samples::{RETENTION_MINUTES, UsageSample, minute};
 use lote_types::model::{AccountId, Timestamp};
-use serde::{Deserialize, Serialize};
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub const RETENTION_MINUTES: u32 = 24 * 60;
-/// Maximum number of users listed in one sample. The remaining, smallest users are summed up in
-/// `others`.
-const PEOPLE_MAX: usize = 15;
-const MINUTE_MS: u64 = 60_000;
-
-/// Full minutes since 1970.
-pub fn minute(time: Timestamp) -> u32 {
-    u32::try_from(time.0 / MINUTE_MS).unwrap_or(u32::MAX)
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UsageSample {
-    pub minute: u32,
-    /// Each user's resources in use, largest first. `None` stands for the account itself.
-    pub people: Vec<(Option<String>, ComputeAmount)>,
-    /// The sum over all users not listed in `people`.
-    pub others: ComputeAmount,
-}
-
-impl UsageSample {
-    fn from_usage(minute: u32, people: &BTreeMap<Person, RecentUsage>) -> UsageSample {
-        let in_use =
-            people.iter().filter(|(_, recent)| recent.running.amount != ComputeAmount::default());
-        let mut in_use: Vec<(&Person, ComputeAmount)> =
-            in_use.map(|(person, recent)| (person, recent.running.amount)).collect();
-        in_use.sort_by_key(|(person, amount)| (Reverse((amount.millicores, amount.gpus)), *person));
-
-        let rest = in_use.split_off(in_use.len().min(PEOPLE_MAX));
-        UsageSample {
-            minute,
-            people: in_use
-                .into_iter()
-                .map(|(person, amount)| (person.as_deref().map(str::to_owned), amount))
-                .collect(),
-            others: rest
-                .into_iter()
-                .fold(ComputeAmount::default(), |sum, (_, amount)| sum.plus(amount)),
-        }
-    }
-
-    /// The index of the sample's row. A sample for the same minute of a later day overwrites it.
-    pub(in crate::state) fn position(&self) -> u32 {
-        self.minute % RETENTION_MINUTES
-    }
-}
-
-/// The samples of one account.
-#[derive(Debug, Clone, Default)]
-pub(in crate::state) struct UsageSamples {
-    by_position: BTreeMap<u32, Arc<UsageSample>>,
-    last_minute: Option<u32>,
-    is_unwritten: bool,
-}
-
-impl UsageSamples {
-    pub fn all(&self) -> &BTreeMap<u32, Arc<UsageSample>> {
-        &self.by_position
-    }
-
-    pub fn load(&mut self, sample: UsageSample) {
-        self.last_minute = self.last_minute.max(Some(sample.minute));
-        self.by_position.insert(sample.position(), Arc::new(sample));
-    }
-
-    /// Takes a sample unless this minute already has one. Call this before the running resources
-    /// change.
-    pub fn record(&mut self, now: Timestamp, people: &BTreeMap<Person, RecentUsage>) {
-        let minute = minute(now);
-        if self.last_minute < Some(minute) {
-            self.load(UsageSample::from_usage(minute, people));
-            self.is_unwritten = true;
-        }
-    }
-
-    /// Returns the latest sample if it has not been written yet, and marks it as written.
-    pub(crate) fn take_unwritten(&mut self) -> Option<&UsageSample> {
-        let position = self.last_minute? % RETENTION_MINUTES;
-        std::mem::take(&mut self.is_unwritten)
-            .then(|| self.by_position.get(&position).map(Arc::as_ref))
-            .flatten()
-    }
-}
-
 impl Cluster {
-    /// Restores the stored samples, discarding those taken as a side effect of loading tasks.
-    pub(in crate::state) fn load_samples(&mut self, samples: Vec<(AccountId, UsageSample)>) {
-        for account in self.accounts.values_mut() {
-            account.samples = UsageSamples::default();
-        }
-
-        for (account, sample) in samples {
-            if let Some(account) = self.accounts.get_mut(&account) {
-                account.samples.load(sample);
-            }
-        }
-    }
-
     /// Returns the account's usage history up to `now`.
     pub fn usage_by_minute(&self, account: AccountId, now: Timestamp) -> UsageByMinute {
-        let Some(account) = self.accounts.get(&account) else { return UsageByMinute::default() };
+        let Some(account) = self.usage.of_account(account) else { return UsageByMinute::default() };
         let samples =
-            account.samples.by_position.values().map(|sample| (sample.minute, Arc::clone(sample)));
+            account.samples.all().values().map(|sample| (sample.minute, Arc::clone(sample)));
         let mut samples: BTreeMap<u32, Arc<UsageSample>> = samples.collect();
         let current = UsageSample::from_usage(minute(now).saturating_add(1), &account.recent_usage);
         samples.insert(current.minute, Arc::new(current));
@@ -144,6 +44,7 @@ impl UsageByMinute {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::subjects::usage::samples::MINUTE_MS;
     use crate::state::testing::*;
     use lote_types::model::Resources;
 
@@ -207,7 +108,7 @@ mod tests {
             w.obey();
             w.pass_ms(MINUTE_MS);
         }
-        let samples = w.cluster.accounts[&ACCOUNT].samples.all();
+        let samples = w.cluster.usage.of_account(ACCOUNT).unwrap().samples.all();
         assert_eq!(samples.len(), RETENTION_MINUTES as usize);
         assert_eq!(w.reload().digest(), w.cluster.digest());
         // Nothing changes for three days, so one sample covers all of them.

@@ -5,15 +5,15 @@
 //! user's tasks hold.
 
 use super::quotas::Quota;
-use super::{HeldAmounts, HeldResources};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
-use crate::state::index::{IndexedJob, IndexedNode};
-use crate::state::persistence::keys;
 use crate::state::pools::resources::check_limit_name;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::pools::indexed_node::IndexedNode;
+use crate::state::subjects::usage::amounts::{HeldAmounts, HeldResources};
 
 pub use lote_types::model::jobs::task_resources::MEMORY_LIMIT as MEMORY;
 
@@ -75,32 +75,25 @@ impl Cluster {
                 );
             }
             Some(_)
-                if self.user_limits.len() >= USER_LIMITS_MAX
-                    && !self.user_limits.contains_key(name) =>
+                if self.usage.user_limits().len() >= USER_LIMITS_MAX
+                    && !self.usage.user_limits().contains_key(name) =>
             {
                 return refuse(
                     StoredMessage::TooManyUserLimits { max: USER_LIMITS_MAX }.text(context.version),
                 );
             }
-            Some(per_user) => {
-                self.user_limits.insert(name.to_owned(), per_user);
-                context.put(keys::user_limit(name), &per_user);
-            }
-            None if self.user_limits.remove(name).is_some() => {
-                context.delete(keys::user_limit(name))
-            }
-            None => {}
+            _ => self.usage.set_user_limit(context, name, per_user),
         }
 
         // Wake all pools: tasks that the old limit blocked may be able to start now.
-        let pools = self.pools.keys().copied();
+        let pools = self.pools.keys();
         context.dispatch.extend(pools);
         Ok(CommandOutcome::Done)
     }
 
     /// All per-user limits, as name and maximum.
     pub fn shares(&self) -> impl Iterator<Item = (&str, u32)> {
-        self.user_limits.iter().map(|(name, per_user)| (name.as_str(), *per_user))
+        self.usage.user_limits().iter().map(|(name, per_user)| (name.as_str(), *per_user))
     }
 
     /// Returns the first per-user limit that a user who holds `held` would exceed with one more
@@ -111,7 +104,7 @@ impl Cluster {
         amounts: HeldAmounts,
         held: &HeldResources,
     ) -> Option<UserLimit> {
-        self.user_limits.iter().find_map(|(name, per_user)| {
+        self.usage.user_limits().iter().find_map(|(name, per_user)| {
             let named_units = u64::from(job.limits().contains(name));
             let has = u64::from(held.limits.get(name).copied().unwrap_or(0));
             let is_memory = self.is_memory_limit(name);
@@ -137,7 +130,7 @@ impl Cluster {
 
     /// Whether `amounts`, borrowed or not, are more than a per-user limit allows.
     pub(crate) fn exceeds_user_limit(&self, amounts: HeldAmounts) -> bool {
-        self.user_limits.iter().any(|(name, per_user)| {
+        self.usage.user_limits().iter().any(|(name, per_user)| {
             self.limit_thousandths(name, amounts) > u64::from(*per_user) * 1_000
         })
     }
@@ -167,7 +160,7 @@ impl Cluster {
         slots: u16,
         nodes: u16,
     ) -> Option<UserLimit> {
-        if self.user_limits.is_empty() {
+        if self.usage.user_limits().is_empty() {
             return None;
         }
         self.owner_exceeds(job, self.amounts_on_node(job, node, slots).times(nodes.into()))
@@ -180,7 +173,7 @@ impl Cluster {
         job: &IndexedJob,
         amounts: HeldAmounts,
     ) -> Option<UserLimit> {
-        let people = &self.accounts.get(&job.record.account)?.recent_usage;
+        let people = &self.usage.of_account(job.record.account)?.recent_usage;
         let empty = HeldResources::default();
         let held = people.get(&job.owner).map_or(&empty, |recent| &recent.held);
         self.find_exceeded_user_limit(job, amounts, held)

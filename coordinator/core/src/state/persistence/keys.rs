@@ -7,8 +7,7 @@ mod tables;
 pub use tables::StoreTable;
 
 use crate::state::command::CursorKey;
-use crate::state::jobs::task_dependencies::Dependency;
-use crate::state::people::usage_ledger::Day;
+use crate::state::records::{Day, Dependency};
 use lote_types::model::{
     AccountId, ApplicationId, Attempt, HostKey, JobKey, NodeKey, PoolKey, RemoteName, ScheduleKey,
     TaskId, TaskKey, TokenId,

@@ -7,10 +7,9 @@
 
 use super::keys::{self, RowKey};
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::index::{IndexedJob, IndexedPool, IndexedSchedule};
 use crate::state::stored_formats::since;
 use crate::state::stored_formats::{self, rows as released};
-use crate::state::tasks::arrays::ArrayRecord;
+use crate::state::subjects::jobs::arrays::ArrayRecord;
 use lote_types::model::{AccountId, TaskKey};
 use lote_types::protocol::codec;
 use lote_types::spec::TaskSpec;
@@ -57,12 +56,12 @@ pub(in crate::state) enum ScheduleRowChange {
 }
 
 impl ApplyContext<'_> {
-    fn writes_released_rows(&self) -> bool {
+    pub fn writes_released_rows(&self) -> bool {
         self.version < since::JSON_SPECS
     }
 
     /// Writes a row, and deletes the old-format rows (`released`) that it replaces.
-    fn replace(&mut self, key: RowKey, row: &impl Serialize, released: Option<[RowKey; 2]>) {
+    pub fn replace(&mut self, key: RowKey, row: &impl Serialize, released: Option<[RowKey; 2]>) {
         self.batch.put_with_version(SPEC_ROW_VERSION, key, row);
         released.into_iter().flatten().for_each(|key| self.delete(key));
     }
@@ -86,66 +85,6 @@ impl ApplyContext<'_> {
             return released::put_array(self, array);
         }
         self.replace(keys::array(array.account, array.key), array, None);
-    }
-}
-
-impl IndexedPool {
-    pub fn store(&mut self, context: &mut ApplyContext, change: PoolRowChange) {
-        if context.writes_released_rows() {
-            return released::put_pool(context, self, change);
-        }
-
-        let record = &self.record;
-        let replaced = self.legacy_rows.take().map(|_| released::pool_side_keys(record));
-        context.replace(keys::pool(record.account, record.key), record, replaced);
-        if change == PoolRowChange::New {
-            self.scaling.store_new(context, record);
-        }
-    }
-
-    pub fn delete_rows(&self, context: &mut ApplyContext) {
-        match &self.legacy_rows {
-            Some(rows) => released::delete_pool(context, &self.record, rows),
-            None => context.delete(keys::pool(self.record.account, self.record.key)),
-        }
-    }
-}
-
-impl IndexedJob {
-    pub fn store(&mut self, context: &mut ApplyContext, change: JobRowChange) {
-        if context.writes_released_rows() {
-            return released::put_job(context, self, change);
-        }
-
-        let record = &self.record;
-        let replaced = self.legacy_rows.take().map(|_| released::job_side_keys(record));
-        context.replace(keys::job(record.account, record.key), record, replaced);
-    }
-
-    pub fn delete_rows(&self, context: &mut ApplyContext) {
-        match &self.legacy_rows {
-            Some(rows) => released::delete_job(context, &self.record, rows),
-            None => context.delete(keys::job(self.record.account, self.record.key)),
-        }
-    }
-}
-
-impl IndexedSchedule {
-    pub fn store(&mut self, context: &mut ApplyContext, change: ScheduleRowChange) {
-        if context.writes_released_rows() {
-            return released::put_schedule(context, self, change);
-        }
-
-        let record = &self.record;
-        let replaced = self.legacy_rows.take().map(|_| released::schedule_side_keys(record));
-        context.replace(keys::schedule(record.account, record.key), record, replaced);
-    }
-
-    pub fn delete_rows(&self, context: &mut ApplyContext) {
-        match &self.legacy_rows {
-            Some(rows) => released::delete_schedule(context, &self.record, rows),
-            None => context.delete(keys::schedule(self.record.account, self.record.key)),
-        }
     }
 }
 

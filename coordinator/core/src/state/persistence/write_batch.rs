@@ -2,7 +2,7 @@
 
 use super::keys::{self, RowKey};
 use crate::state::applying::apply_context::ROW_VERSION;
-use crate::state::cluster::StateEvent;
+use crate::state::events::StateEvent;
 use lote_types::protocol::codec;
 use serde::Serialize;
 

@@ -13,36 +13,28 @@
 //! that an idle cluster writes nothing. The omitted samples are filled in when they are read.
 //! From version 19, no sample is omitted while tasks run, so a gap then means an outage.
 
-use crate::autoscale::{FormulaOutcome, SAMPLE_INTERVAL_MS, SampleSource, SampledMetric, Targets};
+use crate::autoscale::Targets;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::CursorOperation;
-use crate::state::applying::stored_message::StoredMessage;
-use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::cluster_version::ClusterVersion;
+use crate::state::cluster::Cluster;
 use crate::state::command::Precondition;
-use crate::state::index::IndexedPool;
-use crate::state::persistence::keys;
 use crate::state::persistence::spec_rows::PoolRowChange;
-use crate::state::records::PoolRecord;
-use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
-use lote_types::model::{
-    AccountId, AllocationState, DeallocationOption, JobKey, JobState, NodeState, PoolId, PoolKey,
-    PoolState, Span, Timestamp,
+use crate::state::subjects::operations::cursors::CursorOperation;
+use crate::state::subjects::pools::IndexedPool;
+use crate::state::subjects::pools::scaling::check_change;
+pub use crate::state::subjects::pools::scaling::{
+    INTERVAL_DEFAULT_MS, PoolCounts, PoolSampleHistory, ScalingChange, ScalingRecord, ScalingRun,
 };
-use lote_types::spec::AutoScale;
-use serde::{Deserialize, Serialize};
+use lote_types::model::{
+    AllocationState, DeallocationOption, JobKey, JobState, NodeState, PoolId, PoolKey, PoolState,
+    Span, Timestamp,
+};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-pub const INTERVAL_DEFAULT_MS: u64 = 15 * 60_000;
 pub const INTERVAL_MIN_MS: u64 = 5 * 60_000;
 pub const INTERVAL_MAX_MS: u64 = 168 * 3_600_000;
-/// Delay before the first evaluation after autoscaling is enabled or its interval is set, in
-/// milliseconds.
-pub(crate) const FIRST_RUN_DELAY_MS: u64 = 5_000;
-/// Minimum time between two changes of a pool's autoscale settings, in milliseconds.
-pub(crate) const CHANGE_COOLDOWN_MS: u64 = 30_000;
 /// Maximum pools sampled per command: each pool writes one row and deletes up to two old rows.
 pub(crate) const POOLS_SAMPLED_MAX: usize = 300;
 /// Maximum jobs that one call of `count_tasks` reads, which bounds how long the state lock is held.
@@ -50,314 +42,9 @@ const JOBS_COUNTED_MAX: usize = 4_096;
 /// How long a resize begun by a formula waits for capacity.
 const RESIZE_TIMEOUT: Span = Span::from_secs(15 * 60);
 
-/// Time span of the samples that share one row (a block), in milliseconds.
-const BLOCK_MS: u64 = 30 * 60_000;
-/// Number of past half-hour blocks of samples that are kept for a pool with autoscaling.
-const BLOCKS_WITH_AUTOSCALE: u32 = 48;
-/// Number of past half-hour blocks of samples that are kept for a pool without autoscaling.
-const BLOCKS_WITHOUT_AUTOSCALE: u32 = 2;
-
-/// A requested change of the autoscale settings. An absent field keeps its value, or gets its
-/// default.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScalingChange {
-    pub formula: Option<String>,
-    pub interval_ms: Option<u64>,
-}
-
-/// Why a formula could not be evaluated.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScalingError {
-    pub code: String,
-    pub message: String,
-    /// The error's position and description, for example `Line 1, Col 9: …`.
-    pub detail: String,
-}
-
-/// The result of one evaluation of the formula.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScalingRun {
-    pub at: Timestamp,
-    pub results: String,
-    pub error: Option<ScalingError>,
-}
-
-impl ScalingRun {
-    pub fn new(at: Timestamp, run: &FormulaOutcome) -> ScalingRun {
-        let error = run.error.as_ref().map(|error| ScalingError {
-            code: error.code.name().to_owned(),
-            message: error.code.message().to_owned(),
-            detail: error.detail.clone(),
-        });
-        ScalingRun { at, results: run.results.clone(), error }
-    }
-}
-
-/// A pool's autoscale settings and last evaluation.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScalingRecord {
-    /// The autoscale settings; `None` if autoscaling is disabled.
-    pub settings: Option<AutoScale>,
-    /// The time from which evaluation intervals are counted.
-    pub since: Timestamp,
-    /// Revision of the settings, used to detect results computed from outdated settings.
-    pub revision: u64,
-    /// When the settings were last changed by request.
-    pub changed: Option<Timestamp>,
-    pub last_run: Option<ScalingRun>,
-}
-
-impl ScalingRecord {
-    /// When to evaluate the formula next: soon after `since`, then at every interval counted from
-    /// `since`. A single run makes up for all missed runs.
-    pub fn due(&self) -> Option<Timestamp> {
-        let interval_ms = self.settings.as_ref()?.interval_ms.max(1);
-        let first = self.since.plus_ms(FIRST_RUN_DELAY_MS);
-        let last = self.last_run.as_ref().map(|run| run.at).filter(|at| *at >= first);
-        Some(last.map_or(first, |last| {
-            let intervals_passed = last.since_ms(self.since) / interval_ms;
-            self.since.plus_ms(interval_ms.saturating_mul(intervals_passed + 1))
-        }))
-    }
-}
-
-/// A pool's task and node counts at one moment.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PoolCounts {
-    /// Tasks that are ready but not running. A multi-node task counts once per node.
-    pub active: u32,
-    pub running: u32,
-    pub succeeded: u32,
-    pub failed: u32,
-    pub slots_per_node: u16,
-    pub dedicated: u32,
-    /// Low-priority nodes, including preempted ones.
-    pub low_priority: u32,
-    pub usable: u32,
-    pub preempted: u32,
-}
-
-impl PoolCounts {
-    /// Whether later samples are omitted as long as they equal this one.
-    fn stands_for_later_samples(&self, version: ClusterVersion) -> bool {
-        self.running == 0 || version < ClusterVersion::V19
-    }
-
-    fn value(&self, variable: SampledMetric) -> Option<f64> {
-        let count = match variable {
-            SampledMetric::ActiveTasks => self.active,
-            SampledMetric::RunningTasks => self.running,
-            SampledMetric::PendingTasks => {
-                return Some(f64::from(self.active) + f64::from(self.running));
-            }
-            SampledMetric::SucceededTasks => self.succeeded,
-            SampledMetric::FailedTasks => self.failed,
-            SampledMetric::TaskSlotsPerNode => self.slots_per_node.into(),
-            SampledMetric::CurrentDedicatedNodes => self.dedicated,
-            SampledMetric::CurrentLowPriorityNodes => self.low_priority,
-            SampledMetric::UsableNodeCount => self.usable,
-            SampledMetric::PreemptedNodeCount => self.preempted,
-            // The resource usage of nodes is not measured.
-            SampledMetric::SampleNodeCount
-            | SampledMetric::CpuPercent
-            | SampledMetric::WallClockSeconds
-            | SampledMetric::MemoryBytes
-            | SampledMetric::DiskBytes
-            | SampledMetric::DiskReadBytes
-            | SampledMetric::DiskWriteBytes
-            | SampledMetric::DiskReadOps
-            | SampledMetric::DiskWriteOps
-            | SampledMetric::NetworkInBytes
-            | SampledMetric::NetworkOutBytes => return None,
-        };
-        Some(count.into())
-    }
-}
-
-/// The samples of a pool, oldest first.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PoolSampleHistory(pub Vec<(Timestamp, PoolCounts)>);
-
-impl PoolSampleHistory {
-    /// Makes `counts` the sample of the half minute of `now`, in place of an earlier one.
-    pub(crate) fn set_latest(&mut self, now: Timestamp, counts: PoolCounts) {
-        let at = sample_time(now);
-        self.0.retain(|(earlier, _)| *earlier < at);
-        self.0.push((at, counts));
-    }
-
-    /// The samples of the blocks that a pool without a formula keeps at `now`. Each omitted sample
-    /// repeats the one before it.
-    fn filled_until(&self, now: Timestamp, version: ClusterVersion) -> PoolSampleHistory {
-        let first_block = block_number(now).saturating_sub(BLOCKS_WITHOUT_AUTOSCALE);
-        let times =
-            (u64::from(first_block) * BLOCK_MS..=now.0).step_by(SAMPLE_INTERVAL_MS as usize);
-        let latest_at = |at: Timestamp| {
-            let count = self.0.partition_point(|(sampled, _)| *sampled <= at);
-            let (sampled, counts) = self.0[..count].last()?;
-            (*sampled == at || counts.stands_for_later_samples(version)).then_some((at, *counts))
-        };
-        PoolSampleHistory(times.map(Timestamp).filter_map(latest_at).collect())
-    }
-}
-
-fn block_number(at: Timestamp) -> u32 {
-    u32::try_from(at.0 / BLOCK_MS).unwrap_or(u32::MAX)
-}
-
-/// The start of the half minute of `now`, by which a sample is dated.
-fn sample_time(now: Timestamp) -> Timestamp {
-    Timestamp(now.0 / SAMPLE_INTERVAL_MS * SAMPLE_INTERVAL_MS)
-}
-
-impl SampleSource for PoolSampleHistory {
-    fn of(&self, variable: SampledMetric) -> Vec<(Timestamp, f64)> {
-        self.0.iter().filter_map(|(at, counts)| Some((*at, counts.value(variable)?))).collect()
-    }
-}
-
 /// Task counts per pool, accumulated while counting is in progress.
 #[derive(Debug, Default)]
 pub struct TaskSums(BTreeMap<PoolKey, PoolCounts>);
-
-/// A pool's autoscale state: settings, last evaluation and samples.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::state) struct AutoscaleState {
-    pub record: ScalingRecord,
-    /// Samples grouped by half-hour block number.
-    pub samples: BTreeMap<u32, Vec<(Timestamp, PoolCounts)>>,
-}
-
-impl AutoscaleState {
-    /// The scaling state of a new pool.
-    pub fn new(settings: Option<AutoScale>, pool_version: RecordVersion) -> AutoscaleState {
-        if settings.is_none() {
-            return AutoscaleState::default();
-        }
-
-        let record = ScalingRecord {
-            settings,
-            since: pool_version.modified,
-            revision: pool_version.etag,
-            ..ScalingRecord::default()
-        };
-        AutoscaleState { record, samples: BTreeMap::new() }
-    }
-
-    /// Writes the row of a new pool, if it has a formula.
-    pub(crate) fn store_new(&self, context: &mut ApplyContext, pool: &PoolRecord) {
-        if self.is_enabled() {
-            context.put(keys::pool_scaling(pool.account, pool.key), &self.record);
-        }
-    }
-
-    pub fn is_enabled(&self) -> bool {
-        self.record.settings.is_some()
-    }
-
-    /// Deletes the pool's autoscale settings and samples from the store.
-    pub(crate) fn delete_rows(
-        &self,
-        context: &mut ApplyContext,
-        account: AccountId,
-        pool: PoolKey,
-    ) {
-        if self.record != ScalingRecord::default() {
-            context.delete(keys::pool_scaling(account, pool));
-        }
-        for block in self.samples.keys() {
-            context.delete(keys::pool_samples(account, pool, *block));
-        }
-    }
-
-    fn history(&self) -> PoolSampleHistory {
-        PoolSampleHistory(self.samples.values().flatten().copied().collect())
-    }
-
-    fn last_sample(&self) -> Option<&(Timestamp, PoolCounts)> {
-        self.samples.values().next_back()?.last()
-    }
-
-    fn omits_samples(&self, version: ClusterVersion) -> bool {
-        version >= since::SPARSE_SAMPLES && !self.is_enabled()
-    }
-
-    /// Stores the omitted samples before the pool gets a formula, to which a gap means an outage.
-    fn store_omitted_samples(&mut self, context: &mut ApplyContext, pool: &PoolRecord) {
-        let PoolSampleHistory(samples) = self.history().filled_until(context.now, context.version);
-        for block in
-            samples.chunk_by(|(left, _), (right, _)| block_number(*left) == block_number(*right))
-        {
-            let number = block_number(block[0].0);
-            let block = block.to_vec();
-            context.put(keys::pool_samples(pool.account, pool.key, number), &block);
-            self.samples.insert(number, block);
-        }
-    }
-
-    fn add_sample(&mut self, context: &mut ApplyContext, pool: &PoolRecord, counts: PoolCounts) {
-        let at = sample_time(context.now);
-        if self.last_sample().is_some_and(|(last, _)| *last >= at) {
-            return;
-        }
-
-        let block_number = block_number(at);
-        let block = self.samples.entry(block_number).or_default();
-        block.push((at, counts));
-        context.put(keys::pool_samples(pool.account, pool.key, block_number), block);
-
-        let blocks_to_keep =
-            if self.is_enabled() { BLOCKS_WITH_AUTOSCALE } else { BLOCKS_WITHOUT_AUTOSCALE };
-        // Drop at most two blocks, so that a pool whose formula is removed loses its history
-        // gradually.
-        for _ in 0..2 {
-            // Omitted samples repeat the last one of the oldest block, up to the next block.
-            let next = self.samples.keys().nth(1);
-            let is_repeated =
-                next.is_some_and(|next| next.saturating_add(blocks_to_keep) > block_number);
-            if is_repeated && self.omits_samples(context.version) {
-                return;
-            }
-
-            let Some(oldest) = self.samples.first_entry() else { return };
-            if oldest.key().saturating_add(blocks_to_keep) >= block_number {
-                return;
-            }
-            context.delete(keys::pool_samples(pool.account, pool.key, *oldest.key()));
-            oldest.remove();
-        }
-    }
-}
-
-impl IndexedPool {
-    /// Whether the pool has a formula, and neither has nodes nor waits for any.
-    fn is_asleep(&self) -> bool {
-        self.record.state == PoolState::Active
-            && self.scaling.is_enabled()
-            && self.nodes.is_empty()
-            && self.target(true) == 0
-            && self.target(false) == 0
-    }
-}
-
-/// Refuses if the pool's autoscale settings may not be changed now.
-fn check_change(pool: &PoolRecord, scaling: &ScalingRecord, now: Timestamp) -> Result<(), Refusal> {
-    if pool.state == PoolState::Deleting {
-        return Err(RefusalCode::PoolBeingDeleted.into());
-    }
-    if scaling.settings.is_none() && pool.allocation != AllocationState::Steady {
-        return Err(RefusalCode::PoolBeingResized.into());
-    }
-
-    let next = scaling.changed.map(|changed| changed.plus_ms(CHANGE_COOLDOWN_MS));
-    if let Some(next) = next.filter(|next| now < *next) {
-        let detail =
-            format!("the settings were changed less than 30 seconds ago; try again at {next}");
-        return Err(Refusal::new(RefusalCode::TooManyEnableAutoScaleRequests).because(detail));
-    }
-
-    Ok(())
-}
 
 impl Cluster {
     /// Refuses if a pool's autoscale settings may not be changed now. Runs before the new settings
@@ -374,70 +61,8 @@ impl Cluster {
         condition: &Precondition,
         change: Option<&ScalingChange>,
     ) -> Reply {
-        let version = self.peek_version(context);
-        let pool = self.pool_to_change(context, id, condition)?;
-        let scaling = &mut pool.scaling.record;
-        let Some(change) = change else {
-            if scaling.settings.is_none() {
-                return Ok(CommandOutcome::Record(pool.record.version));
-            }
-
-            scaling.settings = None;
-            scaling.last_run = None;
-            pool.record.version = version;
-            return Ok(self.store_scaling(context, id, version));
-        };
-
-        check_change(&pool.record, scaling, context.now)?;
-        let formula = change.formula.clone();
-        let settings = match (&scaling.settings, formula, change.interval_ms) {
-            (None, Some(formula), interval_ms) => {
-                AutoScale { formula, interval_ms: interval_ms.unwrap_or(INTERVAL_DEFAULT_MS) }
-            }
-            (None, None, _) => {
-                return Err(Refusal::new(RefusalCode::InvalidAutoScalingSettings)
-                    .because(StoredMessage::FormulaMissing.text(context.version)));
-            }
-            (Some(_), None, None) => {
-                return Err(Refusal::new(RefusalCode::InvalidAutoScalingSettings)
-                    .because("neither autoScaleFormula nor autoScaleEvaluationInterval is given"));
-            }
-            (Some(old), formula, interval_ms) => AutoScale {
-                formula: formula.unwrap_or_else(|| old.formula.clone()),
-                interval_ms: interval_ms.unwrap_or(old.interval_ms),
-            },
-        };
-
-        if pool.scaling.omits_samples(context.version) {
-            pool.scaling.store_omitted_samples(context, &pool.record);
-        }
-
-        let scaling = &mut pool.scaling.record;
-        // Giving an interval restarts the evaluation schedule, even if the interval is unchanged.
-        if scaling.settings.is_none() || change.interval_ms.is_some() {
-            scaling.since = context.now;
-        }
-        scaling.settings = Some(settings);
-        scaling.revision = version.etag;
-        scaling.changed = Some(context.now);
-        pool.record.version = version;
-        Ok(self.store_scaling(context, id, version))
-    }
-
-    fn store_scaling(
-        &mut self,
-        context: &mut ApplyContext,
-        id: &PoolId,
-        version: RecordVersion,
-    ) -> CommandOutcome {
-        self.meta.last_etag = version.etag;
-        if let Some(pool) = self.store_pool(context, id).and_then(|key| self.pools.get(&key)) {
-            context.put(
-                keys::pool_scaling(pool.record.account, pool.record.key),
-                &pool.scaling.record,
-            );
-        }
-        CommandOutcome::Record(version)
+        let key = self.pool_to_change(context, id, condition)?.record.key;
+        self.pools.change_scaling(context, key, change, &mut self.counters)
     }
 
     /// Records a formula's result, and resizes the pool if the result calls for a change (§1.4).
@@ -451,19 +76,10 @@ impl Cluster {
         targets: Targets,
         option: DeallocationOption,
     ) -> Reply {
-        let version = self.peek_version(context);
-        let pool = self.pools.get_mut(&key).ok_or(RefusalCode::Fenced)?;
-        let scaling = &mut pool.scaling.record;
-        let is_due = scaling.due().is_some_and(|due| due <= context.now);
-        if pool.record.state == PoolState::Deleting || scaling.revision != revision || !is_due {
-            return Err(RefusalCode::Fenced.into());
-        }
-
-        scaling.last_run = Some(ScalingRun { at: context.now, ..run.clone() });
-        context.put(keys::pool_scaling(pool.record.account, key), &*scaling);
+        let pool = self.pools.record_scaling_run(context, key, revision, run)?;
 
         let current = [pool.current(true), pool.current(false)];
-        let record = &mut pool.record;
+        let record = &pool.record;
         let is_steady = record.allocation == AllocationState::Steady;
         let has_same_targets = [record.spec.target_dedicated, record.spec.target_low_priority]
             == [targets.dedicated, targets.low_priority];
@@ -479,11 +95,11 @@ impl Cluster {
             return Ok(CommandOutcome::Done);
         }
 
-        record.spec_mut().resize_timeout = RESIZE_TIMEOUT;
-        record.begin_resize(version, targets, option);
-        pool.store(context, PoolRowChange::Status);
-        context.event(StateEvent::PoolChanged(key));
-        self.meta.last_etag = version.etag;
+        let version = self.next_version(context);
+        self.pools.change(context, key, PoolRowChange::Status, |pool| {
+            pool.spec_mut().resize_timeout = RESIZE_TIMEOUT;
+            pool.begin_resize(version, targets, option);
+        });
 
         if !is_steady {
             // The new targets may need nodes that are still draining: cancel their removal. Surplus
@@ -506,15 +122,7 @@ impl Cluster {
         targets: Targets,
         option: DeallocationOption,
     ) -> Reply {
-        let pool = self.pools.get_mut(&key).ok_or(RefusalCode::Fenced)?;
-        if !pool.is_asleep() || pool.scaling.record.revision != revision {
-            return Err(RefusalCode::Fenced.into());
-        }
-
-        // With this start, the first run is due now, and no other follows it in five seconds.
-        let scaling = &mut pool.scaling.record;
-        scaling.since = Timestamp(context.now.0.saturating_sub(FIRST_RUN_DELAY_MS));
-        scaling.last_run = None;
+        self.pools.wake(key, revision, context.now)?;
         self.apply_scaling_run(context, key, revision, run, targets, option)
     }
 
@@ -524,10 +132,7 @@ impl Cluster {
         samples: &[(PoolKey, PoolCounts)],
     ) -> Reply {
         for (key, counts) in samples.iter().take(POOLS_SAMPLED_MAX) {
-            let Some(pool) = self.pools.get_mut(key) else { continue };
-            if pool.record.state == PoolState::Active {
-                pool.scaling.add_sample(context, &pool.record, *counts);
-            }
+            self.pools.add_sample(context, *key, *counts);
         }
         Ok(CommandOutcome::Done)
     }
@@ -571,15 +176,15 @@ impl Cluster {
             pool.record.state == PoolState::Active
                 && pool.scaling.record.due().is_some_and(|due| due <= now)
         };
-        self.pools.iter().filter(move |(_, pool)| is_due(pool)).map(|(key, _)| *key)
+        self.pools.values().filter(move |pool| is_due(pool)).map(|pool| pool.record.key)
     }
 
     /// The autoscaled pools without nodes in which a job of Lote's own could start. Programs for
     /// Azure keep their intervals.
     pub(crate) fn pools_to_wake(&self) -> impl Iterator<Item = PoolKey> + use<'_> {
         let is_supported = self.version() >= since::WAKING_POOLS;
-        let asleep = self.pools.iter().filter(move |(_, pool)| is_supported && pool.is_asleep());
-        asleep.map(|(key, _)| *key).filter(|pool| self.has_native_job_ready(*pool))
+        let asleep = self.pools.values().filter(move |pool| is_supported && pool.is_asleep());
+        asleep.map(|pool| pool.record.key).filter(|pool| self.has_native_job_ready(*pool))
     }
 
     fn has_native_job_ready(&self, pool: PoolKey) -> bool {
@@ -594,18 +199,17 @@ impl Cluster {
     pub fn count_tasks(&self, after: Option<JobKey>, sums: &mut TaskSums) -> Option<JobKey> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut last = None;
-        for (key, job) in self.jobs.range((start, Bound::Unbounded)).take(JOBS_COUNTED_MAX) {
-            last = Some(*key);
-            let pools = self.accounts.get(&job.record.account).map(|account| &account.pools);
-            let Some(pool) = pools.and_then(|pools| pools.get(&job.record.spec.pool)) else {
+        for job in self.jobs.range((start, Bound::Unbounded)).take(JOBS_COUNTED_MAX) {
+            last = Some(job.record.key);
+            let Some(pool) = self.pools.key_of(job.record.account, &job.record.spec.pool) else {
                 continue;
             };
 
-            let sums = sums.0.entry(*pool).or_default();
+            let sums = sums.0.entry(pool).or_default();
             let to_u32 = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
             let counts = &job.record.counts;
             if job.record.state == JobState::Active {
-                let gangs = job.ready_gangs.iter().filter_map(|task| self.gangs.get(&task));
+                let gangs = job.ready_gangs.iter().filter_map(|task| self.tasks.gang(task));
                 let extra_instances: u64 =
                     gangs.map(|gang| u64::from(gang.record.instances.saturating_sub(1))).sum();
                 let waiting = job.dependencies.waiting_count() as u64;
@@ -625,8 +229,9 @@ impl Cluster {
 
     /// The node counts of every active pool, combined with the task counts in `tasks`.
     pub(crate) fn count_pools(&self, tasks: &TaskSums) -> Vec<(PoolKey, PoolCounts)> {
-        let active = self.pools.iter().filter(|(_, pool)| pool.record.state == PoolState::Active);
-        let counts = active.map(|(key, pool)| {
+        let active = self.pools.values().filter(|pool| pool.record.state == PoolState::Active);
+        let counts = active.map(|pool| {
+            let key = pool.record.key;
             let nodes = &pool.counts;
             let count_in_state = |state| nodes.count(true, state) + nodes.count(false, state);
             let counts = PoolCounts {
@@ -635,9 +240,9 @@ impl Cluster {
                 low_priority: nodes.total(false),
                 usable: count_in_state(NodeState::Idle) + count_in_state(NodeState::Running),
                 preempted: count_in_state(NodeState::Preempted),
-                ..tasks.0.get(key).copied().unwrap_or_default()
+                ..tasks.0.get(&key).copied().unwrap_or_default()
             };
-            (*key, counts)
+            (key, counts)
         });
         counts.collect()
     }

@@ -4,9 +4,9 @@
 //! The lost worker may return with its tasks' files, so only an operator can give it up.
 
 use crate::state::cluster::Cluster;
-use crate::state::index::IndexedJob;
 use crate::state::query::WaitReason;
 use crate::state::records::{HostRecord, HostState};
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
 use lote_types::model::{HostKey, Machine, PoolKey, is_gpu_type};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,14 +1,12 @@
 //! Tracks the hosts that have joined the cluster (`pools-and-nodes.md` §1, §7.2, §9.5).
 
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::AttemptEndCause;
-use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::index::IndexedHost;
-use crate::state::members::worker_history::HostEvent;
-use crate::state::persistence::keys;
+use crate::state::cluster::Cluster;
+use crate::state::events::StateEvent;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::stored_formats::protocols::SURVEY_PROTOCOL;
+use crate::state::subjects::hosts::history::HostEvent;
+use crate::state::subjects::operations::cursors::AttemptEndCause;
 use lote_types::model::{
     BootId, FaultSubject, HostCapacity, HostHealth, HostKey, HostSurvey, Machine, MachineFault,
     MachineLoad, NodeKey,
@@ -42,13 +40,7 @@ impl Cluster {
             capacity.set_machine_id(reported.peer);
         }
 
-        let key = match self.peers.get(reported.peer) {
-            Some(key) => *key,
-            None => {
-                self.meta.last_host = self.meta.last_host.next();
-                self.meta.last_host
-            }
-        };
+        let key = self.hosts.key_of(reported.peer).unwrap_or_else(|| self.counters.issue_host());
 
         let existing = self.hosts.get(&key);
         let has_rebooted = existing.is_some_and(|host| host.record.boot != reported.boot);
@@ -67,51 +59,29 @@ impl Cluster {
             changed: context.now,
         };
 
-        self.record_host_arrival(context, &record);
-        context.put(keys::host(key), &record);
-        self.change_machine(key, &record.capacity);
-        self.peers.insert(record.peer.clone(), key);
+        let is_new = existing.is_none();
+        let events = self.arrival_events(&record);
+        let machine = Machine::of(&record.capacity);
+        self.change_machine(key, machine, |hosts| hosts.join(context, record, events));
 
-        match self.hosts.get_mut(&key) {
-            Some(host) => {
-                host.record = record;
-                // Clear the stored condition: the worker may run another build now, and will report
-                // its condition again.
-                if host.condition.take().is_some() {
-                    context.delete(keys::host_condition(key));
-                }
-
-                // The survey stays if the worker can renew it, so that a job's machines meet at one
-                // port across a change of leader.
-                if reported.capacity.number(PROTOCOL_LABEL) < SURVEY_PROTOCOL
-                    && host.survey.take().is_some()
-                {
-                    context.delete(keys::host_survey(key));
-                }
-            }
-            None => {
-                if let Some(remote) = &remote {
-                    self.record_worker_size(context, remote, &record.capacity);
-                }
-                self.hosts.insert(key, IndexedHost::new(record));
-            }
+        if let Some(remote) = remote.filter(|_| is_new) {
+            self.members.record_worker_size(context, &remote, reported.capacity);
         }
-        self.set_temporary_host(context, key, temporary);
+        self.hosts.set_temporary(context, key, temporary);
 
         if has_rebooted {
-            self.forget_unfit_host(context, key);
+            self.jobs.forget_unfit_host(context, key, &self.pools);
         }
 
         for node in self.host_node_keys(key) {
             self.grow_to_machine(context, node);
             if has_rebooted {
-                if let Some(node) = self.nodes.get_mut(node) {
-                    node.record.phase = None;
-                    node.record.booted = None;
-                    node.record.start_task = None;
-                    node.record.errors.clear();
-                }
-                context.node_rows.insert(node);
+                self.pools.change_node(context, node, |node| {
+                    node.phase = None;
+                    node.booted = None;
+                    node.start_task = None;
+                    node.errors.clear();
+                });
                 self.record_start_packages(context, node);
                 self.end_node_attempts(context, node, AttemptEndCause::Rebooted);
             }
@@ -150,24 +120,11 @@ impl Cluster {
             self.change_host_state(context, key, HostState::Joined, HostState::Lost)?;
         }
 
-        self.record_host_event(context, key, HostEvent::Lost);
+        self.hosts.record_event(context, key, HostEvent::Lost);
         for node in self.host_node_keys(key) {
             self.end_node_attempts(context, node, AttemptEndCause::Lost);
             context.nodes.insert(node);
         }
-        Ok(CommandOutcome::Done)
-    }
-
-    /// Records the load of a host's machine.
-    pub(in crate::state) fn record_host_load(
-        &mut self,
-        context: &mut ApplyContext,
-        key: HostKey,
-        load: MachineLoad,
-    ) -> Reply {
-        let host = self.hosts.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
-        host.load = Some(load);
-        context.put(keys::host_load(key), &load);
         Ok(CommandOutcome::Done)
     }
 
@@ -185,20 +142,15 @@ impl Cluster {
         key: HostKey,
         condition: &HostHealth,
     ) -> Reply {
-        let host = self.hosts.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
-        host.condition = Some(condition.clone());
-        context.put(keys::host_condition(key), condition);
+        let capacity = &self.hosts.record_condition(context, key, condition)?.capacity;
 
-        let machine = Machine::of(&host.record.capacity)
-            .filter(|machine| machine.has.gpus != condition.usable_gpus);
-        if machine.is_some() {
-            host.record.capacity.set_gpus(condition.usable_gpus);
-            self.save_capacity(context, key);
-            self.record_host_event(
-                context,
-                key,
-                HostEvent::Offers(self.resource_accounting.total_resources(key)),
-            );
+        if Machine::of(capacity).is_some_and(|machine| machine.has.gpus != condition.usable_gpus) {
+            let mut capacity = capacity.clone();
+            capacity.set_gpus(condition.usable_gpus);
+            self.save_capacity(context, key, capacity);
+
+            let offer = HostEvent::Offers(self.hosts.total_resources(key));
+            self.hosts.record_event(context, key, offer);
         }
         Ok(CommandOutcome::Done)
     }
@@ -209,24 +161,18 @@ impl Cluster {
         key: HostKey,
         survey: &HostSurvey,
     ) -> Reply {
-        let host = self.hosts.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
-        host.survey = Some(survey.clone());
-        context.put(keys::host_survey(key), survey);
-
-        if host.record.capacity.set_gpu_model(survey.gpu_model.as_deref()) {
-            self.save_capacity(context, key);
+        let mut capacity = self.hosts.record_survey(context, key, survey)?.capacity.clone();
+        if capacity.set_gpu_model(survey.gpu_model.as_deref()) {
+            self.save_capacity(context, key, capacity);
         }
         Ok(CommandOutcome::Done)
     }
 
     /// Stores a host's changed capacity, and lets waiting tasks use it.
-    fn save_capacity(&mut self, context: &mut ApplyContext, key: HostKey) {
-        let Some(host) = self.hosts.get(&key) else { return };
-        context.put(keys::host(key), &host.record);
-
-        let capacity = host.record.capacity.clone();
-        self.change_machine(key, &capacity);
-        context.dispatch.extend(self.pools.keys().copied());
+    fn save_capacity(&mut self, context: &mut ApplyContext, key: HostKey, capacity: HostCapacity) {
+        let machine = Machine::of(&capacity);
+        self.change_machine(key, machine, |hosts| hosts.set_capacity(context, key, capacity));
+        context.dispatch.extend(self.pools.keys());
         context.event(StateEvent::HostsChanged);
     }
 
@@ -277,14 +223,8 @@ impl Cluster {
         from: HostState,
         to: HostState,
     ) -> Result<(), Refusal> {
-        let host = self.hosts.get_mut(&key).filter(|host| host.record.state == from);
-        let host = host.ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
-
-        host.record.state = to;
-        host.record.changed = context.now;
-        context.put(keys::host(key), &host.record);
-        self.index_forget_deadline(key);
-        context.event(StateEvent::HostsChanged);
+        self.host(key).filter(|host| host.state == from).ok_or(RefusalCode::Fenced)?;
+        self.hosts.set_state(context, key, to);
         Ok(())
     }
 

@@ -15,65 +15,18 @@
 
 use super::nodes::{deallocation_precedence, wants_revoke};
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::AttemptEndCause;
-use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster::Cluster;
 use crate::state::command::{CursorKey, NodeChange};
-use crate::state::index::IndexedNode;
-use crate::state::persistence::keys;
+use crate::state::events::StateEvent;
 use crate::state::records::{HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::operations::cursors::AttemptEndCause;
+use crate::state::subjects::pools::indexed_node::{IndexedNode, NodeTransition};
 use lote_types::model::{
     DeallocationOption, NodeKey, NodeState, PoolId, PoolState, SchedulingState, Timestamp,
 };
 use lote_types::protocol::host::NodePhase;
-use serde::{Deserialize, Serialize};
-
-/// A node's progress in a reimage, reboot, preemption or deallocation. Add new variants only at the
-/// end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) enum NodeTransition {
-    /// Reimage requested: the node's tasks end, then its host wipes it.
-    Wiping,
-    /// The node replaces a reimaged node, and its host has not reported on it yet.
-    Returning,
-    /// Reboot requested: the node's tasks end, then its host reboots it. The request time `asked`
-    /// identifies the request.
-    Rebooting { asked: Timestamp },
-    /// The node is being preempted to make room for a dedicated node: its tasks end, then its host
-    /// wipes it.
-    Preempting,
-    /// The node was preempted and waits for a host.
-    Preempted,
-    /// Deallocation requested: the node's tasks end, then its host wipes it.
-    Deallocating,
-    /// The node is deallocated: it has no host until a user starts it.
-    Deallocated,
-    /// A user started the deallocated node, which now waits for a host.
-    Allocating,
-    /// The node has a host again, but the host has not reported on it yet.
-    Starting,
-}
-
-impl NodeTransition {
-    /// Whether the node has no host in this state. Its record may still name the previous host.
-    pub fn has_no_host(self) -> bool {
-        matches!(
-            self,
-            NodeTransition::Preempted | NodeTransition::Deallocated | NodeTransition::Allocating
-        )
-    }
-
-    /// Precedence of this request. If a node that still waits for its tasks gets two requests, the
-    /// higher value wins.
-    fn precedence(self) -> u8 {
-        match self {
-            NodeTransition::Rebooting { .. } => 0,
-            NodeTransition::Wiping => 1,
-            _ => 2,
-        }
-    }
-}
 
 /// An order for a host about one of its nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,7 +79,7 @@ impl Cluster {
         key: NodeKey,
         target: SchedulingState,
     ) -> Reply {
-        let node = self.nodes.get_mut(key).ok_or(RefusalCode::NodeNotFound)?;
+        let node = self.pools.node(key).ok_or(RefusalCode::NodeNotFound)?;
         if node.is_leaving() {
             return Err(RefusalCode::OperationNotValidOnNode.into());
         }
@@ -134,8 +87,7 @@ impl Cluster {
             return Err(RefusalCode::NodeAlreadyInTargetSchedulingState.into());
         }
 
-        node.record.scheduling = target;
-        context.node_rows.insert(key);
+        self.pools.change_node(context, key, |node| node.scheduling = target);
         context.nodes.insert(key);
         Ok(CommandOutcome::Done)
     }
@@ -161,11 +113,11 @@ impl Cluster {
         // Cancel the background operation that ends the node's attempts. Attempts that it has not
         // reached keep running.
         let cursor_key = CursorKey::Node(key);
-        if self.cursors.get(&cursor_key).is_some_and(|cursor| cursor.is_unscheduling()) {
-            self.drop_cursor(context, cursor_key);
+        if self.operations.cursor(cursor_key).is_some_and(|cursor| cursor.is_unscheduling()) {
+            self.operations.drop_cursor(context, cursor_key);
         }
 
-        if let Some(node) = self.nodes.get(key) {
+        if let Some(node) = self.pools.node(key) {
             context.freed.insert((key, node.record.pool));
         }
         Ok(CommandOutcome::Done)
@@ -178,7 +130,7 @@ impl Cluster {
         mut option: DeallocationOption,
         mut transition: NodeTransition,
     ) -> Reply {
-        let node = self.nodes.get_mut(key).ok_or(RefusalCode::NodeNotFound)?;
+        let node = self.pools.node(key).ok_or(RefusalCode::NodeNotFound)?;
         let is_rebooting = matches!(transition, NodeTransition::Rebooting { .. });
 
         let waits_for_tasks = !wants_revoke(&node.record, node.load);
@@ -242,46 +194,33 @@ impl Cluster {
             return Err(refusal.into());
         }
 
-        node.record.leaving = Some(option);
-        if !is_rebooting {
-            // The old node's scheduling state does not carry over to its replacement.
-            node.record.scheduling = SchedulingState::Enabled;
-        }
+        self.pools.change_node(context, key, |node| {
+            node.leaving = Some(option);
+            if !is_rebooting {
+                // The old node's scheduling state does not carry over to its replacement.
+                node.scheduling = SchedulingState::Enabled;
+            }
+        });
 
-        self.set_transition(context, key, transition);
+        if matches!(transition, NodeTransition::Rebooting { .. }) {
+            self.record_start_packages(context, key);
+        }
+        self.pools.set_transition(context, key, transition);
         self.end_node_attempts(context, key, AttemptEndCause::Leaving);
         Ok(CommandOutcome::Done)
     }
 
     /// Starts a deallocated node: the allocator will look for a host for it.
     fn start_node(&mut self, context: &mut ApplyContext, key: NodeKey) -> Reply {
-        let node = self.nodes.get(key).ok_or(RefusalCode::NodeNotFound)?;
+        let node = self.pools.node(key).ok_or(RefusalCode::NodeNotFound)?;
         if node.transition != Some(NodeTransition::Deallocated) {
             let reason = "only a node that was deallocated can be started";
             return Err(Refusal::new(RefusalCode::OperationNotValidOnNode).because(reason));
         }
 
-        self.set_transition(context, key, NodeTransition::Allocating);
+        self.pools.set_transition(context, key, NodeTransition::Allocating);
         context.event(StateEvent::HostsChanged);
         Ok(CommandOutcome::Done)
-    }
-
-    pub(in crate::state) fn set_transition(
-        &mut self,
-        context: &mut ApplyContext,
-        key: NodeKey,
-        transition: NodeTransition,
-    ) {
-        if let Some(node) = self.nodes.get_mut(key) {
-            node.transition = Some(transition);
-        }
-        if matches!(transition, NodeTransition::Rebooting { .. }) {
-            self.record_start_packages(context, key);
-        }
-
-        context.put(keys::renewal(key), &transition);
-        context.node_rows.insert(key);
-        context.nodes.insert(key);
     }
 
     /// Handles a host's report that it has begun to reboot the node. `requested_at` identifies the
@@ -292,40 +231,39 @@ impl Cluster {
         key: NodeKey,
         requested_at: Timestamp,
     ) -> Reply {
-        let node = self.nodes.get_mut(key).ok_or(RefusalCode::NodeNotFound)?;
+        let node = self.pools.node(key).ok_or(RefusalCode::NodeNotFound)?;
         if node.transition != Some(NodeTransition::Rebooting { asked: requested_at }) {
             return Ok(CommandOutcome::Done);
         }
 
-        node.record = NodeRecord {
-            phase: Some(NodePhase::Starting),
-            leaving: None,
-            booted: Some(context.now),
-            start_task: None,
-            errors: Vec::new(),
-            ..node.record.clone()
-        };
-
         // Notify the pool, which may have been waiting for this node.
         context.event(StateEvent::PoolChanged(node.record.pool));
-        context.node_rows.insert(key);
+
+        let now = context.now;
+        self.pools.change_node(context, key, |node| {
+            node.phase = Some(NodePhase::Starting);
+            node.leaving = None;
+            node.booted = Some(now);
+            node.start_task = None;
+            node.errors.clear();
+        });
         context.nodes.insert(key);
 
-        self.clear_transition(context, key);
+        self.pools.clear_transition(context, key);
         self.end_node_attempts(context, key, AttemptEndCause::Rebooted);
         Ok(CommandOutcome::Done)
     }
 
     /// Whether a reboot of the node is pending.
     pub fn is_rebooting(&self, key: NodeKey) -> bool {
-        self.nodes
-            .get(key)
+        self.pools
+            .node(key)
             .is_some_and(|node| matches!(node.transition, Some(NodeTransition::Rebooting { .. })))
     }
 
     /// The order to send to the node's host, once the node has no tasks left to wait for.
     pub fn node_order(&self, key: NodeKey) -> Option<NodeOrder> {
-        let node = self.nodes.get(key).filter(|node| wants_revoke(&node.record, node.load))?;
+        let node = self.pools.node(key).filter(|node| wants_revoke(&node.record, node.load))?;
         match node.transition {
             Some(NodeTransition::Rebooting { asked: requested_at }) => {
                 Some(NodeOrder::Reboot { asked: requested_at })
@@ -337,15 +275,6 @@ impl Cluster {
     /// Whether the host should be ordered to wipe this node.
     pub fn node_wants_revoke(&self, key: NodeKey) -> bool {
         self.node_order(key) == Some(NodeOrder::Revoke)
-    }
-
-    /// Clears a node's pending reimage, reboot or similar operation, because it has finished or the
-    /// node will not return.
-    pub(in crate::state) fn clear_transition(&mut self, context: &mut ApplyContext, key: NodeKey) {
-        let transition = self.nodes.get_mut(key).and_then(|node| node.transition.take());
-        if transition.is_some() {
-            context.delete(keys::renewal(key));
-        }
     }
 
     /// Creates the replacement for a wiped node, if it needs one. The replacement of a preempted
@@ -370,12 +299,12 @@ impl Cluster {
             return;
         }
 
-        self.meta.last_node = self.meta.last_node.next();
+        let key = self.counters.issue_node();
         let stays_disabled = self.version() >= since::HOST_MAINTENANCE
             && transition == NodeTransition::Returning
             && self.is_in_maintenance(host);
         let record = NodeRecord {
-            key: self.meta.last_node,
+            key,
             scheduling: if stays_disabled {
                 SchedulingState::Disabled
             } else {
@@ -391,11 +320,7 @@ impl Cluster {
             ..old.record.clone()
         };
 
-        let key = record.key;
-        self.nodes.insert(key, IndexedNode::new(record));
-        self.set_transition(context, key, transition);
-        // Cannot fail: the new node has the same host and pool as the old node.
-        let _ = self.index_node(key);
+        self.pools.add_replacement(context, record, transition, &mut self.hosts);
         if transition == NodeTransition::Returning {
             self.choose_system(context, key, old.system.as_deref());
             self.record_start_packages(context, key);
@@ -403,23 +328,13 @@ impl Cluster {
         }
     }
 
-    pub(in crate::state) fn allow_reimage(
-        &mut self,
-        context: &mut ApplyContext,
-        is_allowed: bool,
-    ) -> Reply {
-        self.reimage_allowed = is_allowed;
-        context.put(keys::reimage_allowed(), &is_allowed);
-        Ok(CommandOutcome::Done)
-    }
-
     /// Whether users may reimage nodes; operators always may.
     pub fn is_reimage_allowed(&self) -> bool {
-        self.reimage_allowed
+        self.pools.is_reimage_allowed()
     }
 
     /// Whether a reimage, reboot, preemption or deallocation of the node is pending or in effect.
     pub fn has_transition(&self, key: NodeKey) -> bool {
-        self.nodes.get(key).is_some_and(|node| node.transition.is_some())
+        self.pools.node(key).is_some_and(|node| node.transition.is_some())
     }
 }

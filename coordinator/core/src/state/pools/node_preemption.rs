@@ -6,14 +6,14 @@
 //! in the state *preempted*: it counts for its pool but has no host until the allocator finds one.
 //! Deallocated nodes that are started again return in the same way.
 
-use super::node_changes::NodeTransition;
 use super::nodes::wants_revoke;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::AttemptEndCause;
-use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::index::IndexedNode;
+use crate::state::cluster::Cluster;
+use crate::state::events::StateEvent;
 use crate::state::records::HostState;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::subjects::operations::cursors::AttemptEndCause;
+use crate::state::subjects::pools::indexed_node::{IndexedNode, NodeTransition};
 use lote_types::model::{DeallocationOption, HostKey, NodeKey, PoolState};
 
 fn waits_for_host(node: &IndexedNode) -> bool {
@@ -23,12 +23,12 @@ fn waits_for_host(node: &IndexedNode) -> bool {
 impl Cluster {
     /// Whether the node currently has no host, regardless of the host named in its record.
     pub fn has_no_host(&self, key: NodeKey) -> bool {
-        self.nodes.get(key).is_some_and(IndexedNode::has_no_host)
+        self.pools.node(key).is_some_and(IndexedNode::has_no_host)
     }
 
     /// Whether the node should get a host as soon as one has free capacity.
     pub fn waits_for_host(&self, key: NodeKey) -> bool {
-        self.nodes.get(key).is_some_and(waits_for_host)
+        self.pools.node(key).is_some_and(waits_for_host)
     }
 
     /// Whether the node is about to release its capacity on its host.
@@ -39,8 +39,8 @@ impl Cluster {
                 None | Some(NodeTransition::Preempting | NodeTransition::Deallocating)
             )
         };
-        self.nodes
-            .get(key)
+        self.pools
+            .node(key)
             .is_some_and(|node| may_release_host(node) && wants_revoke(&node.record, node.load))
     }
 
@@ -52,13 +52,14 @@ impl Cluster {
         key: NodeKey,
     ) -> Reply {
         let fenced = || Refusal::new(RefusalCode::Fenced);
-        let node = self.nodes.get_mut(key).ok_or_else(fenced)?;
+        let node = self.pools.node(key).ok_or_else(fenced)?;
         if node.record.dedicated || node.record.leaving.is_some() || node.transition.is_some() {
             return Err(fenced());
         }
 
-        node.record.leaving = Some(DeallocationOption::Requeue);
-        self.set_transition(context, key, NodeTransition::Preempting);
+        self.pools
+            .change_node(context, key, |node| node.leaving = Some(DeallocationOption::Requeue));
+        self.pools.set_transition(context, key, NodeTransition::Preempting);
         // Treat the tasks as on an unusable node: no user asked for this, so it does not count as a
         // requeue.
         self.end_node_attempts(context, key, AttemptEndCause::Unusable);
@@ -78,8 +79,7 @@ impl Cluster {
         let is_unsuited = self.node(key).is_some_and(|node| {
             self.lacks_image(host_key, node.pool) || !self.serves_account(host_key, node.account)
         });
-        let node =
-            self.nodes.get_mut(key).filter(|node| waits_for_host(node)).ok_or_else(fenced)?;
+        let node = self.pools.node(key).filter(|node| waits_for_host(node)).ok_or_else(fenced)?;
         let pool = self.pools.get(&node.record.pool);
         let is_joined =
             self.hosts.get(&host_key).is_some_and(|host| host.record.state == HostState::Joined);
@@ -88,18 +88,12 @@ impl Cluster {
             return Err(fenced());
         }
 
-        node.record.host = host_key;
         let was_deallocated = node.transition == Some(NodeTransition::Allocating);
-        if let Some(host) = self.hosts.get_mut(&host_key) {
-            host.nodes.insert(key);
-        }
-
-        context.node_rows.insert(key);
-        context.nodes.insert(key);
+        self.pools.place_node(context, key, host_key, &mut self.hosts);
         if was_deallocated {
-            self.set_transition(context, key, NodeTransition::Starting)
+            self.pools.set_transition(context, key, NodeTransition::Starting)
         } else {
-            self.clear_transition(context, key)
+            self.pools.clear_transition(context, key)
         }
         self.choose_system(context, key, None);
         self.record_start_packages(context, key);

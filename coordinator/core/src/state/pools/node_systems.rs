@@ -5,7 +5,6 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::persistence::keys;
 use crate::state::records::{HostState, PoolRecord};
 use lote_types::model::pools::node_system::{NodeSystem, SystemChoice, SystemObstacle};
 use lote_types::model::{HostKey, NodeKey, PoolKey};
@@ -13,7 +12,7 @@ use lote_types::model::{HostKey, NodeKey, PoolKey};
 impl Cluster {
     /// The node's own system; `None` if it uses the machine's.
     pub fn node_system(&self, node: NodeKey) -> Option<&NodeSystem> {
-        self.nodes.get(node)?.system.as_deref()
+        self.pools.node(node)?.system.as_deref()
     }
 
     /// Why a node of this pool has no system of its own on this host; `None` if nothing but an offer
@@ -97,9 +96,8 @@ impl Cluster {
             self.offered_system(node.host, node.pool)
         };
 
-        if let (Some(system), Some(node)) = (system, self.nodes.get_mut(key)) {
-            context.put(keys::node_system(key), &system);
-            node.system = Some(Box::new(system));
+        if let Some(system) = system {
+            self.pools.set_system(context, key, system);
         }
     }
 }

@@ -1,28 +1,22 @@
 //! The node life cycle: creation on a host, status reports and removal
 //! (`pools-and-nodes.md` §6.2, §7).
 
-use super::node_changes::NodeTransition;
-use crate::scheduling::Catalogue;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::AttemptEndCause;
-use crate::state::cluster::{Cluster, DepartedNode, LoadError, StateEvent};
+use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::CursorKey;
-use crate::state::index::{IndexedNode, NodeLoad};
-use crate::state::persistence::keys;
-use crate::state::persistence::spec_rows::PoolRowChange;
+use crate::state::events::StateEvent;
 use crate::state::records::{HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::operations::cursors::AttemptEndCause;
+use crate::state::subjects::pools::indexed_node::{IndexedNode, NodeLoad, NodeTransition};
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, NodeError, NodeKey, NodeState, PoolKey,
     PoolState, SchedulingState, StartTaskInfo,
 };
 use lote_types::protocol::host::NodePhase;
 use std::collections::VecDeque;
-
-/// Maximum number of removed nodes whose names are remembered.
-pub const DEPARTED_MAX: usize = 10_000;
 
 /// A node as a dispatcher sees it.
 #[derive(Debug, Clone, Copy)]
@@ -120,8 +114,8 @@ impl Cluster {
             && self.takes_nodes_of(host_key, pool_key)
             && !self.lacks_image(host_key, pool_key);
         let slots = self.is_per_machine_pool(pool_key).then(|| self.slots_on(host_key));
-        let host = self.hosts.get_mut(&host_key).ok_or_else(fenced)?;
-        let pool = self.pools.get_mut(&pool_key).ok_or_else(fenced)?;
+        let host = self.hosts.get(&host_key).ok_or_else(fenced)?;
+        let pool = self.pools.get(&pool_key).ok_or_else(fenced)?;
 
         let staying = pool.current(dedicated).saturating_sub(pool.leaving(dedicated));
         let may_grant = pool.record.state == PoolState::Active
@@ -134,8 +128,7 @@ impl Cluster {
             return Err(fenced());
         }
 
-        self.meta.last_node = self.meta.last_node.next();
-        let key = self.meta.last_node;
+        let key = self.counters.issue_node();
         let record = NodeRecord {
             key,
             account: pool.record.account,
@@ -158,12 +151,7 @@ impl Cluster {
             recent: VecDeque::new(),
         };
 
-        pool.record.next_node_number = pool.record.next_node_number.saturating_add(1);
-        pool.store(context, PoolRowChange::Status);
-        context.put(keys::node(record.account, key), &record);
-        self.nodes.insert(key, IndexedNode::new(record));
-        // Cannot fail: the host and the pool were found above.
-        let _ = self.index_node(key);
+        self.pools.grant_node(context, record, &mut self.hosts);
         self.choose_system(context, key, None);
         self.record_start_packages(context, key);
 
@@ -172,45 +160,13 @@ impl Cluster {
         Ok(CommandOutcome::NodeGranted(key))
     }
 
-    /// Enters a node into the indexes of its pool and host.
-    pub(in crate::state) fn index_node(&mut self, key: NodeKey) -> Result<(), LoadError> {
-        let missing = || LoadError::Inconsistent(format!("node {key} has no pool or no host"));
-        let node = self.nodes.get(key).ok_or_else(missing)?;
-        let has_host = !node.has_no_host();
-        let is_leaving = node.is_leaving();
-        let node = &node.record;
-
-        if has_host {
-            self.hosts.get_mut(&node.host).ok_or_else(missing)?.nodes.insert(key);
-        }
-
-        let pool = self.pools.get_mut(&node.pool).ok_or_else(missing)?;
-        let slots = u32::from(node.slots.max(1));
-        let millicores_per_slot = if pool.record.spec.follows_machines {
-            1_000
-        } else {
-            Catalogue::common().size(&pool.record.spec.vm_size).cores.saturating_mul(1_000) / slots
-        };
-
-        pool.nodes.insert(key);
-        pool.by_name.insert(node.id.clone(), key);
-        pool.in_order.insert((node.allocated, node.id.clone()), key);
-        pool.counts.adjust(node.dedicated, node.state, 1);
-        pool.leaving[usize::from(!node.dedicated)] += u32::from(is_leaving);
-        if let Some(node) = self.nodes.get_mut(key) {
-            node.millicores_per_slot = millicores_per_slot;
-        }
-        Ok(())
-    }
-
     pub(in crate::state) fn revoke_node(
         &mut self,
         context: &mut ApplyContext,
         key: NodeKey,
         option: DeallocationOption,
     ) -> Reply {
-        let node =
-            self.nodes.get_mut(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
+        let node = self.pools.node(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
         let was_leaving = node.is_leaving();
         let is_weaker = node
             .record
@@ -220,19 +176,13 @@ impl Cluster {
             return Ok(CommandOutcome::Done);
         }
 
-        if !is_weaker {
-            node.record.leaving = Some(option);
-        }
-        if !was_leaving && let Some(pool) = self.pools.get_mut(&node.record.pool) {
-            pool.leaving[usize::from(!node.record.dedicated)] += 1;
-        }
-
-        context.node_rows.insert(key);
+        let leaving = if is_weaker { node.record.leaving } else { Some(option) };
+        self.pools.change_node(context, key, |node| node.leaving = leaving);
         context.nodes.insert(key);
 
         // Removal cancels a pending reimage. A node without a host is removed immediately.
         let has_no_host = self.has_no_host(key);
-        self.clear_transition(context, key);
+        self.pools.clear_transition(context, key);
         self.end_node_attempts(
             context,
             key,
@@ -247,20 +197,14 @@ impl Cluster {
         context: &mut ApplyContext,
         key: NodeKey,
     ) {
-        let Some(node) = self.nodes.get_mut(key) else { return };
+        let Some(node) = self.pools.node(key) else { return };
         if !node.is_leaving() || wants_revoke(&node.record, node.load) {
             return;
         }
 
-        node.record.leaving = None;
-        if let Some(pool) = self.pools.get_mut(&node.record.pool) {
-            let leaving = &mut pool.leaving[usize::from(!node.record.dedicated)];
-            *leaving = leaving.saturating_sub(1);
-            context.freed.insert((key, node.record.pool));
-        }
-
-        self.drop_cursor(context, CursorKey::Node(key));
-        context.node_rows.insert(key);
+        context.freed.insert((key, node.record.pool));
+        self.pools.change_node(context, key, |node| node.leaving = None);
+        self.operations.drop_cursor(context, CursorKey::Node(key));
         context.nodes.insert(key);
     }
 
@@ -271,7 +215,7 @@ impl Cluster {
         context: &mut ApplyContext,
         key: NodeKey,
     ) -> Reply {
-        let node = self.nodes.get(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
+        let node = self.pools.node(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
         let is_unexpected = match node.transition {
             None => node.record.leaving.is_none(),
             Some(NodeTransition::Rebooting { .. }) => true,
@@ -286,62 +230,12 @@ impl Cluster {
     }
 
     pub(in crate::state) fn remove_node(&mut self, context: &mut ApplyContext, key: NodeKey) {
-        self.drop_cursor(context, CursorKey::Node(key));
-        let Some(node) = self.nodes.remove(key) else { return };
-        let record = node.record.clone();
-
-        if let Some(host) = self.hosts.get_mut(&record.host) {
-            host.nodes.remove(&key);
-        }
-
-        if let Some(pool) = self.pools.get_mut(&record.pool) {
-            pool.nodes.remove(&key);
-            pool.by_name.remove(&record.id);
-            pool.in_order.remove(&(record.allocated, record.id.clone()));
-            pool.counts.adjust(record.dedicated, record.state, -1);
-            let leaving = &mut pool.leaving[usize::from(!record.dedicated)];
-            *leaving = leaving.saturating_sub(u32::from(node.is_leaving()));
-
-            let departed = DepartedNode { pool: pool.record.id.clone(), id: record.id };
-            context.put(keys::departed_node(key), &departed);
-            self.departed_nodes.insert(key, departed);
-            if context.version >= since::HOST_HISTORIES {
-                context.put(keys::departed_host(key), &record.host);
-                self.departed_hosts.insert(key, record.host);
-            }
-        }
-
-        if self.departed_nodes.len() > DEPARTED_MAX
-            && let Some((oldest, _)) = self.departed_nodes.pop_first()
-        {
-            context.delete(keys::departed_node(oldest));
-            if self.departed_hosts.remove(&oldest).is_some() {
-                context.delete(keys::departed_host(oldest));
-            }
-        }
-
-        if node.transition.is_some() {
-            context.delete(keys::renewal(key));
-        }
-        if node.start_packages.is_some() {
-            context.delete(keys::start_packages(key));
-        }
-        if node.system.is_some() {
-            context.delete(keys::node_system(key));
-        }
-        context.delete(keys::node(record.account, key));
-
-        context.node_rows.remove(&key);
-        context.nodes.remove(&key);
-        context.freed.remove(&(key, record.pool));
-        context.pools.insert(record.pool);
-
-        context.event(StateEvent::NodeRemoved { pool: record.pool, node: key });
-        context.event(StateEvent::HostsChanged);
+        self.operations.drop_cursor(context, CursorKey::Node(key));
+        let Some(node) = self.pools.remove_node(context, key, &mut self.hosts) else { return };
 
         self.replace_node(context, &node);
-        self.on_node_removed(context, record.host);
-        self.forget_host_if_gone(context, record.host);
+        self.on_node_removed(context, node.record.host);
+        self.forget_host_if_gone(context, node.record.host);
     }
 
     pub(in crate::state) fn report_node(
@@ -352,27 +246,29 @@ impl Cluster {
         start_task: Option<&StartTaskInfo>,
         errors: &[NodeError],
     ) -> Reply {
-        let node =
-            self.nodes.get_mut(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
+        let node = self.pools.node(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
         let became_ready = phase == NodePhase::Ready && node.record.phase != Some(NodePhase::Ready);
         let was_broken = is_broken(node.record.phase, &node.record.errors, context.version);
         let became_broken = is_broken(Some(phase), errors, context.version) && !was_broken;
 
-        if node.record.phase.is_none() || phase == NodePhase::Starting {
-            node.record.booted.get_or_insert(context.now);
-        }
-        node.record.phase = Some(phase);
-        node.record.start_task = start_task.cloned();
-        node.record.errors = errors.to_vec();
         let pool = node.record.pool;
 
         let is_returning =
             matches!(node.transition, Some(NodeTransition::Returning | NodeTransition::Starting));
-        context.node_rows.insert(key);
+
+        let now = context.now;
+        self.pools.change_node(context, key, |node| {
+            if node.phase.is_none() || phase == NodePhase::Starting {
+                node.booted.get_or_insert(now);
+            }
+            node.phase = Some(phase);
+            node.start_task = start_task.cloned();
+            node.errors = errors.to_vec();
+        });
         context.nodes.insert(key);
 
         if is_returning {
-            self.clear_transition(context, key);
+            self.pools.clear_transition(context, key);
         }
         if became_ready {
             context.freed.insert((key, pool));
@@ -386,7 +282,7 @@ impl Cluster {
     /// Everything that a dispatcher needs about a node, in one lookup: a dispatcher checks
     /// thousands of nodes a second.
     pub fn dispatch_node(&self, key: NodeKey) -> Option<DispatchNode<'_>> {
-        let node = self.nodes.get(key)?;
+        let node = self.pools.node(key)?;
         let accepts = self.accepts_tasks(node);
         let has_subtasks = !node.subtasks.is_empty();
         Some(DispatchNode { record: &node.record, load: node.load, accepts, has_subtasks })
@@ -397,13 +293,13 @@ impl Cluster {
         matches!(node.record.state, NodeState::Idle | NodeState::Running)
             && node.record.leaving.is_none()
             && node.record.scheduling == SchedulingState::Enabled
-            && !self.cursors.contains_key(&CursorKey::Node(node.record.key))
+            && !self.operations.is_unfinished(CursorKey::Node(node.record.key))
     }
 
     /// Recomputes the node state that the API shows, and continues a pending removal once no tasks
     /// delay it.
     pub(in crate::state) fn settle_node(&mut self, context: &mut ApplyContext, key: NodeKey) {
-        let Some(node) = self.nodes.get_mut(key) else { return };
+        let Some(node) = self.pools.node(key) else { return };
         let host =
             self.hosts.get(&node.record.host).map_or(HostState::Lost, |host| host.record.state);
         if host == HostState::Lost
@@ -411,14 +307,13 @@ impl Cluster {
         {
             // The node's attempts have ended; cancel the reboot and treat the node like any other
             // lost node.
-            node.record.leaving = None;
-            context.node_rows.insert(key);
-            self.clear_transition(context, key);
+            self.pools.change_node(context, key, |node| node.leaving = None);
+            self.pools.clear_transition(context, key);
         }
 
-        let Some(node) = self.nodes.get(key) else { return };
+        let Some(node) = self.pools.node(key) else { return };
         let state = derive_state(node, host);
-        let has_cursor = self.cursors.contains_key(&CursorKey::Node(key));
+        let has_cursor = self.operations.is_unfinished(CursorKey::Node(key));
         if wants_revoke(&node.record, node.load)
             && host == HostState::Lost
             && !has_cursor
@@ -435,17 +330,13 @@ impl Cluster {
             return;
         }
 
-        let Some(node) = self.nodes.get_mut(key) else { return };
-        node.record.state = state;
-        node.record.state_changed = context.now;
-        context.node_rows.insert(key);
-
-        let record = &node.record;
-        let pool_key = record.pool;
-        if let Some(pool) = self.pools.get_mut(&pool_key) {
-            pool.counts.adjust(record.dedicated, old_state, -1);
-            pool.counts.adjust(record.dedicated, state, 1);
-        }
+        let pool_key = node.record.pool;
+        let is_revocable = wants_revoke(&node.record, node.load);
+        let now = context.now;
+        self.pools.change_node(context, key, |node| {
+            node.state = state;
+            node.state_changed = now;
+        });
 
         match state {
             NodeState::LeavingPool
@@ -453,7 +344,7 @@ impl Cluster {
             | NodeState::Rebooting
             | NodeState::Preempted
             | NodeState::Deallocating
-                if wants_revoke(record, node.load) =>
+                if is_revocable =>
             {
                 context.event(StateEvent::NodeLeaving(key));
             }

@@ -8,14 +8,14 @@
 pub use super::rules::FIRST_POOL;
 use crate::autoscale::Targets;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::applying::long_operations::CursorOperation;
 use crate::state::applying::stored_message::StoredMessage;
-use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster::Cluster;
 use crate::state::command::Precondition;
 use crate::state::persistence::spec_rows::PoolRowChange;
-use crate::state::records::{HostRecord, HostState, NodeRecord};
+use crate::state::records::{HostRecord, HostState, NodeRecord, PoolRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::operations::cursors::CursorOperation;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, IfCutOff, Machine, NodeKey, PoolId, PoolKey,
     PoolState,
@@ -88,15 +88,13 @@ impl Cluster {
         }
 
         let targets = Targets { dedicated: self.target_node_count(key), low_priority: 0 };
-        let version = self.peek_version(context);
-        let pool = self.pools.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
-        let record = &mut pool.record;
-        let was_steady = record.allocation == AllocationState::Steady;
-        record.begin_resize(version, targets, DeallocationOption::Requeue);
+        let was_steady =
+            self.pool(key).ok_or(RefusalCode::Fenced)?.allocation == AllocationState::Steady;
 
-        pool.store(context, PoolRowChange::Status);
-        context.event(StateEvent::PoolChanged(key));
-        self.meta.last_etag = version.etag;
+        let version = self.next_version(context);
+        self.pools.change(context, key, PoolRowChange::Status, |pool| {
+            pool.begin_resize(version, targets, DeallocationOption::Requeue);
+        });
 
         if !was_steady {
             // The new target may need nodes that are still draining: cancel their removal.
@@ -129,25 +127,21 @@ impl Cluster {
 
         let nodes: Vec<_> = pool.nodes.iter().copied().collect();
         let version = self.next_version(context);
-        let convert = |cluster: &mut Cluster| {
-            let Some(pool) = cluster.pools.get_mut(&key) else { return };
-            let spec = pool.record.spec_mut();
+        let convert = |pool: &mut PoolRecord| {
+            let spec = pool.spec_mut();
             spec.follows_machines = true;
             WHOLE_MACHINE.clone_into(&mut spec.vm_size);
             spec.task_slots_per_node = SLOTS_MAX;
             spec.rules.if_cut_off.get_or_insert(IfCutOff::Run);
-            pool.record.version = version;
-            pool.store(context, PoolRowChange::Spec { has_packages: false });
-
-            for node in &nodes {
-                if let Some(node) = cluster.nodes.get_mut(*node) {
-                    node.millicores_per_slot = 1_000;
-                }
-            }
+            pool.version = version;
         };
-        self.recount_claims(&nodes, |_, _| true, convert);
 
-        context.event(StateEvent::PoolChanged(key));
+        let rows = PoolRowChange::Spec { has_packages: false };
+        self.recount_claims(
+            &nodes,
+            |_, _| true,
+            |cluster| cluster.pools.change(context, key, rows, convert),
+        );
         context.dispatch.insert(key);
         Ok(CommandOutcome::Done)
     }
@@ -165,13 +159,9 @@ impl Cluster {
         }
 
         let slots = self.slots_on(node.host);
-        if slots > node.slots
-            && self.version() >= since::GROWING_NODES
-            && let Some(node) = self.nodes.get_mut(key)
-        {
-            node.record.slots = slots;
-            context.node_rows.insert(key);
-            context.freed.insert((key, node.record.pool));
+        if slots > node.slots && self.version() >= since::GROWING_NODES {
+            context.freed.insert((key, node.pool));
+            self.pools.change_node(context, key, |node| node.slots = slots);
         }
     }
 

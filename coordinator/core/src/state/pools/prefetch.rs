@@ -7,12 +7,13 @@
 //! themselves, if none claims more than one slot's part of its memory. Successors count towards the
 //! machine's claims, but they block other tasks only until they are recalled.
 
-use super::resources::TakenResources;
 use crate::state::cluster::Cluster;
-use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::query::ReadyPool;
 use crate::state::records::TaskRecord;
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::pools::indexed_node::IndexedNode;
+use crate::state::subjects::usage::claims::TakenResources;
 use lote_types::model::{HostKey, JobKey, NodeKey, PoolKey, Resources, TaskKey};
 use smallvec::SmallVec;
 use std::cmp::Reverse;
@@ -44,7 +45,7 @@ impl Cluster {
             && self.is_ordinary_host(host)
             && node.subtasks.is_empty()
             && self.sum_of_slot_claims(node, (job, claim))
-                == Some(self.resource_accounting.taken_on(host, &TakenResources::default()))
+                == Some(self.usage.taken_on(&self.hosts, host, &TakenResources::default()))
     }
 
     /// The task's claim, if the machine could run such a task in each slot of the node.
@@ -59,9 +60,7 @@ impl Cluster {
         let claim = self.claimed_on(job, task.key, needs, node)?;
 
         let fits = (claim.cores, claim.gpus, needs.slots(slots)) == (1, 0, 1)
-            && claim
-                .times(slots.into())
-                .fit_in(&self.resource_accounting.total_resources(node.record.host));
+            && claim.times(slots.into()).fit_in(&self.hosts.total_resources(node.record.host));
         fits.then_some(claim)
     }
 
@@ -99,10 +98,7 @@ impl Cluster {
     /// The maximum resources that the tasks on a host's machine can use at one time. Prefetched
     /// tasks that wait for a slot do not count.
     pub fn peak_claims(&self, host: HostKey) -> Resources {
-        let nodes = self
-            .resource_accounting
-            .hosts_of_machine(host)
-            .flat_map(|host| self.nodes_on_host(host));
+        let nodes = self.hosts.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
         nodes.fold(Resources::default(), |sum, node| {
             let claims = self.claims_on_node(node.key);
             let claims = claims.filter(|(task, _)| !self.is_storing(task.key));
@@ -142,7 +138,7 @@ impl ReadyPool<'_> {
     pub fn can_prefetch(&self, task: TaskKey, node: NodeKey, count: u16) -> bool {
         let cluster = self.cluster;
         let Some(record) = cluster.tasks.get(task) else { return false };
-        let Some(node_entry) = cluster.nodes.get(node) else { return false };
+        let Some(node_entry) = cluster.pools.node(node) else { return false };
 
         cluster.jobs.get(&record.job).is_some_and(|job| {
             cluster.accepts_tasks(node_entry)

@@ -5,15 +5,16 @@
 //! because they stay on the nodes longest. A task that only stores its results keeps just its named
 //! limits. Jobs created before cluster version 11 keep the rules of older releases until they end.
 
-use super::resources::{ResourceClaim, TakenResources};
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::{IndexedJob, IndexedNode, NodeRequirements, TaskIndexEntry};
-use crate::state::persistence::keys;
 use crate::state::records::{SubtaskRecord, TaskRecord};
+use crate::state::subjects::hosts::Hosts;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::pools::indexed_node::{IndexedNode, NodeRequirements};
+use crate::state::subjects::tasks::index_entry::TaskIndexEntry;
+use crate::state::subjects::usage::claims::{ResourceClaim, TakenResources};
 use lote_types::model::{
-    HostCapacity, HostKey, JobKey, Machine, NodeKey, PoolKey, Ranks, Resources, TaskKey,
-    is_gpu_type,
+    HostKey, JobKey, Machine, NodeKey, PoolKey, Ranks, Resources, TaskKey, is_gpu_type,
 };
 
 /// The rule for the size of one task's claim, which depends on the machine and the node.
@@ -44,18 +45,9 @@ impl ClaimSize {
 }
 
 impl Cluster {
-    /// Records the last job that reserves resources by the old rules; later jobs use the rules of
-    /// cluster version 11.
-    pub(in crate::state) fn begin_new_claims(&mut self, context: &mut ApplyContext) {
-        if self.resource_accounting.last_released_job.is_none() {
-            self.resource_accounting.last_released_job = Some(self.meta.last_job);
-            context.put(keys::last_released_job(), &self.meta.last_job);
-        }
-    }
-
     /// Whether the job was made at cluster version 11 or later.
     pub(in crate::state) fn has_new_claims(&self, job: &IndexedJob) -> bool {
-        self.resource_accounting.last_released_job.is_some_and(|last| job.record.key > last)
+        self.jobs.has_new_claims(job.record.key)
     }
 
     /// Returns the rule for the size of a task's claim, which depends on the kind of pool; `None`
@@ -94,10 +86,7 @@ impl Cluster {
         node: &IndexedNode,
     ) -> Option<Resources> {
         let size = self.claim_size(job, task, needs, self.is_per_machine_pool(node.record.pool))?;
-        Some(size.on_node(
-            &self.resource_accounting.total_resources(node.record.host),
-            node.record.slots,
-        ))
+        Some(size.on_node(&self.hosts.total_resources(node.record.host), node.record.slots))
     }
 
     /// The resources and named limits that a task holds on its node.
@@ -108,11 +97,11 @@ impl Cluster {
         entry: &TaskIndexEntry,
     ) -> Option<ResourceClaim> {
         let job = self.jobs.get(&job)?;
-        let node = self.nodes.get(entry.held?.0)?;
+        let node = self.pools.node(entry.held?.0)?;
         let resources =
             self.claimed_on(job, task, NodeRequirements::from_slots(entry.slots), node)?;
 
-        let has_subtasks = self.gangs.contains_key(&task) && self.has_new_claims(job);
+        let has_subtasks = self.tasks.is_gang(task) && self.has_new_claims(job);
         let resources =
             if has_subtasks || entry.is_storing { Resources::default() } else { resources };
         Some(ResourceClaim { host: node.record.host, resources, limits: job.limits().to_vec() })
@@ -125,7 +114,7 @@ impl Cluster {
             .jobs
             .get(&subtask.job)
             .filter(|job| subtask.is_open() && self.has_new_claims(job))?;
-        self.gang_member_claim(job, subtask.task, self.nodes.get(subtask.node)?)
+        self.gang_member_claim(job, subtask.task, self.pools.node(subtask.node)?)
     }
 
     /// The resources that a multi-node task claims on one of its nodes.
@@ -155,33 +144,31 @@ impl Cluster {
     }
 
     pub(in crate::state) fn update_claim(&mut self, claim: Option<ResourceClaim>, is_added: bool) {
-        let Some(claim) = claim else { return };
-        self.resource_accounting.has_released |= !is_added;
-        if is_added {
-            self.resource_accounting.taken.take(&claim)
-        } else {
-            self.resource_accounting.taken.release(&claim)
+        if let Some(claim) = claim {
+            self.usage.count_claim(&claim, is_added);
         }
     }
 
     /// If resources were released, wakes every pool whose tasks wait for resources, because pools
     /// share machines and limits.
     pub(in crate::state) fn wake_planned_pools(&mut self, context: &mut ApplyContext) {
-        if std::mem::take(&mut self.resource_accounting.has_released) {
+        if self.usage.take_has_released() {
             context.dispatch.extend(self.planned_pools().map(|view| view.pool.key));
         }
     }
 
-    /// Records the machine that a host reports. If its size changed, recomputes the claims and
-    /// fair-share charges, which depend on it.
-    pub(in crate::state) fn change_machine(&mut self, host: HostKey, capacity: &HostCapacity) {
-        let has_changed =
-            self.resource_accounting.machines.get(&host) != Machine::of(capacity).as_ref();
+    /// Applies a change after which a host has this machine. If its size changed, recomputes the
+    /// claims and fair-share charges, which depend on it.
+    pub(in crate::state) fn change_machine(
+        &mut self,
+        host: HostKey,
+        machine: Option<Machine>,
+        change: impl FnOnce(&mut Hosts),
+    ) {
+        let has_changed = self.hosts.machine(host) != machine.as_ref();
         let nodes: Vec<_> =
             self.nodes_on_host(host).filter(|_| has_changed).map(|node| node.key).collect();
-        self.recount_claims(&nodes, Cluster::has_new_claims, |cluster| {
-            cluster.resource_accounting.index_host(host, capacity)
-        });
+        self.recount_claims(&nodes, Cluster::has_new_claims, |cluster| change(&mut cluster.hosts));
     }
 
     /// Applies a change that affects these nodes, and recomputes the resource claims and fair-share
@@ -194,13 +181,14 @@ impl Cluster {
     ) {
         let mut tasks = Vec::new();
         let mut subtasks = Vec::new();
-        for node in nodes.iter().filter_map(|node| self.nodes.get(*node)) {
+        for node in nodes.iter().filter_map(|node| self.pools.node(*node)) {
             let is_counted = |task: &&TaskRecord| {
                 self.jobs.get(&task.job).is_some_and(|job| is_affected(self, job))
             };
             let held = node.held.iter().filter_map(|task| self.tasks.get(task)).filter(is_counted);
-            tasks.extend(held.map(|task| (task.key, task.job, Some(self.index_entry(task)))));
-            subtasks.extend(node.subtasks.iter().filter_map(|key| self.subtasks.get(key)).cloned());
+            tasks.extend(held.map(|task| (task.key, task.job, Some(self.tasks.index_entry(task)))));
+            subtasks
+                .extend(node.subtasks.iter().filter_map(|key| self.tasks.subtask(*key)).cloned());
         }
 
         let update_counters = |cluster: &mut Cluster, is_added: bool| {
@@ -225,9 +213,7 @@ impl Cluster {
             return true;
         };
         match self.host(node.record.host).and_then(|host| host.capacity.gpu_type()) {
-            Some(name)
-                if self.resource_accounting.hosts_with_gpu_type.contains(&node.record.host) =>
-            {
+            Some(name) if self.hosts.with_gpu_type().contains(&node.record.host) => {
                 is_gpu_type(name, requested)
             }
             _ => {
@@ -239,8 +225,8 @@ impl Cluster {
 
     /// Whether any local machine of the pool knows the type of its GPUs.
     pub fn knows_gpu_types(&self, pool: PoolKey) -> bool {
-        self.resource_accounting
-            .hosts_with_gpu_type
+        self.hosts
+            .with_gpu_type()
             .iter()
             .filter(|host| self.remote_of_host(**host).is_none())
             .any(|host| self.nodes_on_host(*host).any(|node| node.pool == pool))
@@ -251,13 +237,13 @@ impl Cluster {
         &self,
         node: NodeKey,
     ) -> impl Iterator<Item = (&TaskRecord, ResourceClaim)> {
-        self.nodes.get(node).into_iter().flat_map(|node| {
+        self.pools.node(node).into_iter().flat_map(|node| {
             let tasks = node.held.iter().filter_map(|task| self.tasks.get(task));
             let tasks = tasks.filter_map(|task| {
-                Some((task, self.task_claim(task.key, task.job, &self.index_entry(task))?))
+                Some((task, self.task_claim(task.key, task.job, &self.tasks.index_entry(task))?))
             });
 
-            let subtasks = node.subtasks.iter().filter_map(|key| self.subtasks.get(key));
+            let subtasks = node.subtasks.iter().filter_map(|key| self.tasks.subtask(*key));
             tasks.chain(subtasks.filter_map(|subtask| {
                 Some((self.tasks.get(subtask.task)?, self.subtask_claim(subtask)?))
             }))
@@ -269,10 +255,7 @@ impl Cluster {
         &self,
         host: HostKey,
     ) -> impl Iterator<Item = (&TaskRecord, Resources)> {
-        let nodes = self
-            .resource_accounting
-            .hosts_of_machine(host)
-            .flat_map(|host| self.nodes_on_host(host));
+        let nodes = self.hosts.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
         nodes
             .flat_map(|node| self.claims_on_node(node.key))
             .map(|(task, claim)| (task, claim.resources))

@@ -10,19 +10,18 @@ use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::index::{IndexedJob, IndexedNode};
-use crate::state::persistence::keys;
 use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::records::TaskRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::pools::indexed_node::IndexedNode;
+use crate::state::subjects::usage::claims::TakenResources;
 use crate::state::tasks::wait_reason::WaitReason;
 use lote_types::model::{
-    AccountId, AttemptOutcome, Grant, HostCapacity, HostKey, JobId, JobKey, Machine, NodeKey,
-    Resources, TaskKey, TaskResources,
+    AttemptOutcome, Grant, HostKey, JobId, NodeKey, Resources, TaskKey, TaskResources,
 };
 use lote_types::spec::TaskSpec;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of named limits in the cluster.
 const LIMITS_MAX: usize = 1_000;
@@ -44,161 +43,6 @@ pub(in crate::state) fn check_limit_name(
     Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason))
 }
 
-/// The machine resources and limits that one task holds, or will hold.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ResourceClaim {
-    pub(super) host: HostKey,
-    pub(super) resources: Resources,
-    pub(super) limits: Vec<String>,
-}
-
-/// The machine resources in use, by host, and the units of limits in use, by name.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TakenResources {
-    hosts: BTreeMap<HostKey, Resources>,
-    limits: BTreeMap<String, u32>,
-}
-
-impl TakenResources {
-    pub fn take(&mut self, claim: &ResourceClaim) {
-        if !claim.resources.is_nothing() {
-            let on_host = self.hosts.entry(claim.host).or_default();
-            *on_host = on_host.plus(&claim.resources);
-        }
-
-        for name in &claim.limits {
-            *self.limits.entry(name.clone()).or_default() += 1;
-        }
-    }
-
-    /// Releases a claim, and removes entries that drop to zero.
-    pub fn release(&mut self, claim: &ResourceClaim) {
-        if let Some(on_host) = self.hosts.get_mut(&claim.host) {
-            *on_host = on_host.minus(&claim.resources);
-            if on_host.is_nothing() {
-                self.hosts.remove(&claim.host);
-            }
-        }
-
-        for name in &claim.limits {
-            if let Some(taken) = self.limits.get_mut(name) {
-                *taken = taken.saturating_sub(1);
-                if *taken == 0 {
-                    self.limits.remove(name);
-                }
-            }
-        }
-    }
-
-    fn on_host(&self, host: HostKey) -> Resources {
-        self.hosts.get(&host).copied().unwrap_or_default()
-    }
-
-    fn limit_usage(&self, name: &str) -> u32 {
-        self.limits.get(name).copied().unwrap_or(0)
-    }
-}
-
-/// Tracks machine resources and named limits: their capacity and the amounts in use.
-#[derive(Debug, Clone, Default)]
-pub(in crate::state) struct ResourceAccounting {
-    /// For each named limit, the maximum number of tasks that may hold it at once.
-    limits: BTreeMap<String, u32>,
-    /// The raised memory limit, in MiB, of each task that ran out of memory.
-    raised_memory_mib: BTreeMap<TaskKey, u64>,
-    /// The last job that was made before cluster version 11, once the cluster is at that version.
-    pub last_released_job: Option<JobKey>,
-    /// The resources in use. This field and those below are derived from the records and not
-    /// stored.
-    pub taken: TakenResources,
-    pub(super) machines: BTreeMap<HostKey, Machine>,
-    by_machine: BTreeMap<String, BTreeSet<HostKey>>,
-    /// The hosts that know the type of their GPUs.
-    pub(super) hosts_with_gpu_type: BTreeSet<HostKey>,
-    /// The hosts that run tasks as the users who submit them.
-    pub hosts_for_people: BTreeSet<HostKey>,
-    /// The hosts that run all tasks as one Unix user.
-    pub single_user_hosts: BTreeSet<HostKey>,
-    /// Whether any task released resources during the current command.
-    pub(super) has_released: bool,
-}
-
-impl ResourceAccounting {
-    /// The stored data, for the state hash; `None` if it is empty, as in most clusters.
-    pub fn stored(&self) -> Option<impl std::fmt::Debug> {
-        let has_data = !self.limits.is_empty() || !self.raised_memory_mib.is_empty();
-        has_data.then_some((&self.limits, &self.raised_memory_mib))
-    }
-
-    pub fn load_limit(&mut self, name: &[u8], max: u32) -> Result<(), String> {
-        let name = std::str::from_utf8(name).map_err(|error| error.to_string())?;
-        self.limits.insert(name.to_owned(), max);
-        Ok(())
-    }
-
-    pub fn load_raised_memory(&mut self, task: TaskKey, memory_mib: u64) {
-        self.raised_memory_mib.insert(task, memory_mib);
-    }
-
-    pub fn remove_host(&mut self, host: HostKey) {
-        self.hosts_with_gpu_type.remove(&host);
-        self.hosts_for_people.remove(&host);
-        self.single_user_hosts.remove(&host);
-        if let Some(old) = self.machines.remove(&host)
-            && let Some(hosts) = self.by_machine.get_mut(&old.id)
-        {
-            hosts.remove(&host);
-            if hosts.is_empty() {
-                self.by_machine.remove(&old.id);
-            }
-        }
-    }
-
-    /// Records the machine that a host reports, replacing its earlier report.
-    pub fn index_host(&mut self, host: HostKey, capacity: &HostCapacity) {
-        self.remove_host(host);
-        self.hosts_for_people.extend(capacity.runs_people().then_some(host));
-        self.single_user_hosts.extend(capacity.has_single_user().then_some(host));
-        if let Some(machine) = Machine::of(capacity) {
-            self.hosts_with_gpu_type
-                .extend((machine.has.gpus > 0 && capacity.gpu_type().is_some()).then_some(host));
-            self.by_machine.entry(machine.id.clone()).or_default().insert(host);
-            self.machines.insert(host, machine);
-        }
-    }
-
-    /// All hosts on the same machine as `host`, including `host`. Empty if `host` does not report
-    /// its machine.
-    pub fn hosts_of_machine(&self, host: HostKey) -> impl Iterator<Item = HostKey> {
-        let hosts = self.machines.get(&host).and_then(|machine| self.by_machine.get(&machine.id));
-        hosts.into_iter().flatten().copied()
-    }
-
-    /// The machine resources that a host offers; zero if it does not report its machine.
-    pub fn total_resources(&self, host: HostKey) -> Resources {
-        self.machines.get(&host).map(|machine| machine.has).unwrap_or_default()
-    }
-
-    /// The resources reserved on a host's machine, plus `pending`: reservations that are not yet
-    /// recorded in the cluster state.
-    pub fn taken_on(&self, host: HostKey, pending: &TakenResources) -> Resources {
-        self.hosts_of_machine(host).fold(Resources::default(), |sum, host| {
-            sum.plus(&self.taken.on_host(host)).plus(&pending.on_host(host))
-        })
-    }
-
-    /// The total and the free resources of a host's machine. `pending` holds reservations not yet
-    /// recorded in the cluster state.
-    fn total_and_free(
-        &self,
-        host: HostKey,
-        pending: &TakenResources,
-    ) -> Option<(Resources, Resources)> {
-        let total = self.machines.get(&host)?.has;
-        Some((total, total.minus(&self.taken_on(host, pending))))
-    }
-}
-
 /// The resource or limit that keeps a task from starting on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::state) enum ResourceShortage {
@@ -217,17 +61,6 @@ pub(in crate::state) enum ResourceShortage {
 /// Ranks how nearly a task fits a node; greater is closer. Compares the kind of shortage, then the
 /// missing GPUs, cores and memory.
 type Closeness = (u8, Reverse<(u32, u32, u64)>);
-
-impl IndexedJob {
-    pub fn request(&self) -> Option<&TaskResources> {
-        self.record.spec.request.as_deref()
-    }
-
-    /// The named limits that each of the job's tasks counts against.
-    pub fn limits(&self) -> &[String] {
-        self.request().map(|demand| demand.limits.as_slice()).unwrap_or_default()
-    }
-}
 
 /// Applies the commands for resource requests and named limits.
 impl Cluster {
@@ -248,13 +81,11 @@ impl Cluster {
         }
 
         let request = self.read_request(request)?;
-        let Some(job) = self.jobs.get_mut(&key) else {
-            return Err(RefusalCode::JobNotFound.into());
-        };
-        job.record.spec_mut().request = Some(request);
-        job.store(context, JobRowChange::Request);
-
-        Ok(CommandOutcome::Record(job.record.version))
+        let version = job.record.version;
+        self.jobs.change(context, key, JobRowChange::Request, |job| {
+            job.spec_mut().request = Some(request)
+        });
+        Ok(CommandOutcome::Record(version))
     }
 
     /// Validates a resource request and returns the normalised form that the job stores.
@@ -263,7 +94,7 @@ impl Cluster {
             |reason: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
 
         if let Some(missing) =
-            request.limits.iter().find(|name| !self.resource_accounting.limits.contains_key(*name))
+            request.limits.iter().find(|name| !self.usage.limits().contains_key(*name))
         {
             return refuse(StoredMessage::UnknownLimit { name: missing }.text(self.version()));
         }
@@ -330,22 +161,16 @@ impl Cluster {
         check_limit_name(name, context.version)?;
         match max {
             Some(_)
-                if self.resource_accounting.limits.len() >= LIMITS_MAX
-                    && !self.resource_accounting.limits.contains_key(name) =>
+                if self.usage.limits().len() >= LIMITS_MAX
+                    && !self.usage.limits().contains_key(name) =>
             {
                 return refuse(
                     StoredMessage::TooManyLimits { max: LIMITS_MAX }.text(context.version),
                 );
             }
-            Some(max) => {
-                self.resource_accounting.limits.insert(name.to_owned(), max);
-                context.put(keys::limit(name), &max);
-            }
-            None if self.resource_accounting.limits.remove(name).is_some() => {
-                context.delete(keys::limit(name));
-                if self.user_limits.remove(name).is_some() {
-                    context.delete(keys::user_limit(name));
-                }
+            Some(max) => self.usage.set_limit(context, name, max),
+            None if self.usage.limits().contains_key(name) => {
+                self.usage.remove_limit(context, name)
             }
             None => return refuse(format!("There is no limit `{name}`.")),
         }
@@ -368,43 +193,17 @@ impl Cluster {
         let job = self.jobs.get(&self.tasks.get(task)?.job)?;
         // Never raise a multi-node task's memory: its other machines may still hold claims of the
         // old size.
-        let grows =
-            |demand: &&TaskResources| demand.memory_growth > 1 && !self.gangs.contains_key(&task);
+        let grows = |demand: &&TaskResources| demand.memory_growth > 1 && !self.tasks.is_gang(task);
         let growth = job.request().filter(grows)?.memory_growth;
 
-        let pool = self.accounts.get(&job.record.account)?.pools.get(&job.record.spec.pool)?;
-        let nodes = self.pools.get(pool)?.nodes.iter().filter_map(|node| self.nodes.get(*node));
+        let pool = self.pools.named(job.record.account, &job.record.spec.pool)?;
+        let nodes = pool.nodes.iter().filter_map(|node| self.pools.node(*node));
         let nodes = nodes.filter(|node| self.is_place_of(node.record.host, job));
-        let machines =
-            nodes.filter_map(|node| self.resource_accounting.machines.get(&node.record.host));
+        let machines = nodes.filter_map(|node| self.hosts.machine(node.record.host));
         let largest = machines.map(|machine| machine.has.memory_mib).max()?;
 
         let next = limit_mib.saturating_mul(growth.into()).min(largest);
         (next > limit_mib).then_some(next)
-    }
-
-    /// Stores a task's increased memory. Call this only after the previous attempt has ended.
-    pub(in crate::state) fn raise_memory(
-        &mut self,
-        context: &mut ApplyContext,
-        task: TaskKey,
-        memory_mib: u64,
-    ) {
-        let Some(account) = self.tasks.get(task).map(|task| task.account) else { return };
-        context.put(keys::task_memory(account, task), &memory_mib);
-        self.resource_accounting.raised_memory_mib.insert(task, memory_mib);
-    }
-
-    /// Forgets the increased memory of a removed task.
-    pub(in crate::state) fn forget_raised_memory(
-        &mut self,
-        context: &mut ApplyContext,
-        account: AccountId,
-        task: TaskKey,
-    ) {
-        if self.resource_accounting.raised_memory_mib.remove(&task).is_some() {
-            context.delete(keys::task_memory(account, task));
-        }
     }
 
     pub(in crate::state) fn requested_resources(
@@ -412,7 +211,7 @@ impl Cluster {
         request: &TaskResources,
         task: TaskKey,
     ) -> Resources {
-        let memory_mib = self.resource_accounting.raised_memory_mib.get(&task).copied();
+        let memory_mib = self.tasks.raised_memory_mib(task);
         Resources {
             memory_mib: memory_mib.unwrap_or(request.resources.memory_mib),
             ..request.resources
@@ -422,7 +221,7 @@ impl Cluster {
     /// Whether the task once exceeded its memory, and now gets more than the other tasks of its
     /// job.
     pub(in crate::state) fn has_raised_memory(&self, task: TaskKey) -> bool {
-        self.resource_accounting.raised_memory_mib.contains_key(&task)
+        self.tasks.raised_memory_mib(task).is_some()
     }
 
     /// Why a task cannot start on a node that has enough slots. `pending` holds reservations not
@@ -444,7 +243,7 @@ impl Cluster {
         if needed.is_nothing() {
             return None;
         }
-        match self.resource_accounting.total_and_free(node.record.host, pending) {
+        match self.usage.total_and_free(&self.hosts, node.record.host, pending) {
             None => Some(ResourceShortage::Unknown),
             Some((_, free)) if needed.fit_in(&free) => None,
             Some((total, free)) => Some(ResourceShortage::Resources { has: total, free }),
@@ -454,9 +253,8 @@ impl Cluster {
     /// Returns a named limit's maximum if the limit is exhausted, counting `pending` extra units as
     /// taken. `None` for a removed limit.
     pub fn limit_reached(&self, name: &str, pending: u32) -> Option<u32> {
-        let max = self.resource_accounting.limits.get(name).copied()?;
-        (self.resource_accounting.taken.limit_usage(name).saturating_add(pending) >= max)
-            .then_some(max)
+        let max = self.usage.limits().get(name).copied()?;
+        (self.usage.taken().limit_usage(name).saturating_add(pending) >= max).then_some(max)
     }
 
     /// Explains why a task that needs `machines` machines cannot start although slots are free.
@@ -551,10 +349,8 @@ impl Cluster {
         {
             // The task gets all cores and GPUs. Its memory is limited only if it asked for an
             // amount.
-            resources = resources.at_least(&Resources {
-                memory_mib: 0,
-                ..self.resource_accounting.total_resources(node.host)
-            });
+            resources = resources
+                .at_least(&Resources { memory_mib: 0, ..self.hosts.total_resources(node.host) });
         }
 
         let has_more_to_come = self.next_memory_limit(task, resources.memory_mib).is_some();
@@ -563,19 +359,20 @@ impl Cluster {
 
     /// The cluster-wide limits: each with its name, its maximum and the units in use.
     pub fn limits(&self) -> impl Iterator<Item = (&str, u32, u32)> {
-        self.resource_accounting.limits.iter().map(|(name, max)| {
-            (name.as_str(), *max, self.resource_accounting.taken.limit_usage(name))
-        })
+        self.usage
+            .limits()
+            .iter()
+            .map(|(name, max)| (name.as_str(), *max, self.usage.taken().limit_usage(name)))
     }
 
     /// The total and the free resources of a host's machine, if the host reports them.
     pub fn machine_of(&self, host: HostKey) -> Option<(Resources, Resources)> {
-        self.resource_accounting.total_and_free(host, &TakenResources::default())
+        self.usage.total_and_free(&self.hosts, host, &TakenResources::default())
     }
 
     /// Whether tasks hold more resources than the host's machine has.
     pub(in crate::state) fn is_overcommitted(&self, host: HostKey) -> bool {
-        let machine = self.resource_accounting.machines.get(&host);
+        let machine = self.hosts.machine(host);
         machine.is_some_and(|machine| !self.peak_claims(host).fit_in(&machine.has))
     }
 }
@@ -666,7 +463,9 @@ mod tests {
         assert_eq!(w.cluster.machine_of(w.node(node).host), Some((MACHINE, MACHINE)));
         w.delete("j").unwrap();
         w.obey();
-        assert!(w.cluster.resource_accounting.stored().is_none());
+        let mut task_keys = (1..=w.cluster.counters.last_task().0).map(TaskKey);
+        assert!(task_keys.all(|task| !w.cluster.has_raised_memory(task)));
+        assert_eq!(w.cluster.limits().count(), 0);
     }
 
     #[test]

@@ -3,21 +3,21 @@
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
-use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{Precondition, TaskAdd};
-use crate::state::index::IndexedJob;
 use crate::state::jobs::auto_pools::is_auto_pool;
 use crate::state::persistence::spec_rows::PoolRowChange;
 use crate::state::records::PoolRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
 use lote_types::format::duration;
 use lote_types::model::{
     AccountId, IfCutOff, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints,
 };
 use lote_types::spec::{JobSpec, PoolRulesPatch};
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 pub use lote_types::model::pools::pool::FIRST_POOL;
 
@@ -100,11 +100,9 @@ impl Cluster {
         }
 
         self.recount_claims(&nodes, Cluster::yields_to_later_jobs, |cluster| {
-            let Some(pool) = cluster.pools.get_mut(&key) else { return };
-            Arc::make_mut(&mut pool.record.spec).rules = rules;
-            pool.store(context, PoolRowChange::Spec { has_packages: false });
+            let rows = PoolRowChange::Spec { has_packages: false };
+            cluster.pools.change(context, key, rows, |pool| pool.spec_mut().rules = rules);
         });
-        context.event(StateEvent::PoolChanged(key));
     }
 
     /// The pool for jobs that name no pool: the operator's choice, or else the oldest pool that a

@@ -2,7 +2,6 @@
 //! may install an application, so such a node may keep running a version that has been replaced.
 
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::persistence::keys;
 use crate::state::records::PoolRecord;
 use crate::state::stored_formats::since;
 use crate::state::{Cluster, NodeRecord};
@@ -14,7 +13,7 @@ impl Cluster {
     /// Whether the node's start task may have run with other versions than its pool has now. A node
     /// that started before cluster version 16 counts as current.
     pub fn has_old_start(&self, key: NodeKey) -> bool {
-        let Some(node) = self.nodes.get(key) else { return false };
+        let Some(node) = self.pools.node(key) else { return false };
         let Some(recorded) = node.start_packages else { return false };
 
         // While a reboot is pending, the record is already that of the next start.
@@ -26,7 +25,7 @@ impl Cluster {
     pub fn node_with_old_start(&self, pool: &PoolRecord) -> Option<&NodeRecord> {
         let todays = self.pool_packages(pool);
         self.nodes_of(pool.key, None).find(|node| {
-            let recorded = self.nodes.get(node.key).and_then(|node| node.start_packages);
+            let recorded = self.pools.node(node.key).and_then(|node| node.start_packages);
             node.leaving.is_none() && recorded.is_some_and(|recorded| recorded != todays)
         })
     }
@@ -40,14 +39,7 @@ impl Cluster {
 
         let Some(pool) = self.node(key).and_then(|node| self.pool(node.pool)) else { return };
         let packages = pool.spec.start_task.is_some().then(|| self.pool_packages(pool));
-        let Some(node) = self.nodes.get_mut(key) else { return };
-
-        match packages {
-            _ if packages == node.start_packages => {}
-            Some(packages) => context.put(keys::start_packages(key), &packages),
-            None => context.delete(keys::start_packages(key)),
-        }
-        node.start_packages = packages;
+        self.pools.set_start_packages(context, key, packages);
     }
 
     /// The digest of the versions that the pool's references stand for now.

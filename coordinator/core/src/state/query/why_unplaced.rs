@@ -7,11 +7,13 @@
 use super::{ReadyPool, WaitReason};
 use crate::state::attempts::prepare_release::PreparationStatus;
 use crate::state::cluster::Cluster;
-use crate::state::index::{IndexedJob, IndexedNode, IndexedPool, NodeRequirements};
 use crate::state::members::worker_owners::OwnerRemedy;
 use crate::state::pools::blocked_workers::remedies;
 use crate::state::records::{HostRecord, HostState, NodeRecord, TaskRecord};
 use crate::state::remotes::RemoteObstacle;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::pools::IndexedPool;
+use crate::state::subjects::pools::indexed_node::{IndexedNode, NodeRequirements};
 use lote_types::model::{AllocationState, NodeState, PoolState, RemoteChoice, SchedulingState};
 
 /// What the nodes of a pool that accept tasks can offer to one task. Each flag says that at least
@@ -35,11 +37,7 @@ struct AcceptingNodes {
 
 impl Cluster {
     pub(super) fn explain_placement(&self, job: &IndexedJob, task: &TaskRecord) -> WaitReason {
-        let pool = self
-            .accounts
-            .get(&job.record.account)
-            .and_then(|account| account.pools.get(&job.record.spec.pool));
-        let Some(pool) = pool.and_then(|key| self.pools.get(key)) else {
+        let Some(pool) = self.pools.named(job.record.account, &job.record.spec.pool) else {
             return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
         };
 
@@ -48,7 +46,7 @@ impl Cluster {
             let host = node.record.host;
             self.is_place_of(host, job) && (!is_multi_node || self.takes_task_parts(host))
         };
-        let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(key));
+        let nodes = pool.nodes.iter().filter_map(|key| self.pools.node(key));
         let nodes: Vec<&IndexedNode> = nodes.filter(is_place_of_task).collect();
 
         let has_time = |node: &&IndexedNode| {
@@ -238,7 +236,7 @@ impl Cluster {
         nodes: &[&IndexedNode],
     ) -> Option<WaitReason> {
         let is_large_enough = |node: &IndexedNode| {
-            let has = self.resource_accounting.total_resources(node.record.host);
+            let has = self.hosts.total_resources(node.record.host);
             let needs = self.claimed_on(job, task.key, job.node_requirements(task), node);
             needs.is_some_and(|needs| needs.fit_in(&has)) && self.has_gpu_type(job, node)
         };

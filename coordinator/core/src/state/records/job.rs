@@ -1,10 +1,11 @@
 //! The job record of the state machine.
 
-use super::super::reply::RecordVersion;
+use super::Deadline;
+use crate::state::reply::{RecordVersion, Refusal, RefusalCode};
 use lote_types::model::{
     AccountId, AwaitedJob, DisableTasks, FailureInfo, JobId, JobKey, JobState, NodeKey, Timestamp,
 };
-use lote_types::spec::JobSpec;
+use lote_types::spec::{ClusterHold, JobSpec};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -59,5 +60,59 @@ pub struct JobRecord {
 impl JobRecord {
     pub(in crate::state) fn spec_mut(&mut self) -> &mut JobSpec {
         Arc::make_mut(&mut self.spec)
+    }
+}
+
+/// Returns the refusal that most operations get if the job is terminating, completed or being
+/// deleted.
+pub fn check_not_ended(state: JobState) -> Result<(), Refusal> {
+    match state {
+        JobState::Terminating => Err(RefusalCode::JobBeingTerminated.into()),
+        JobState::Completed => Err(RefusalCode::JobCompleted.into()),
+        JobState::Deleting => Err(RefusalCode::JobBeingDeleted.into()),
+        JobState::Active | JobState::Disabling | JobState::Disabled | JobState::Enabling => Ok(()),
+    }
+}
+
+/// Sorts after every node key. In `preparations_removed` it means that the directories are removed
+/// on all nodes.
+pub const ALL_NODES: NodeKey = NodeKey(u32::MAX);
+
+/// The deadline for removing the directories of a job's preparations, unless they are already
+/// removed.
+pub fn preparation_removal_deadline(record: &JobRecord) -> Option<(Timestamp, Deadline)> {
+    let ended = record.ended.filter(|_| record.state == JobState::Completed)?;
+    let retention_ms = record.spec.preparation.as_ref()?.constraints.retention.as_limit_ms()?;
+    let is_removed = record.preparations_removed == Some(ALL_NODES);
+    (!is_removed).then(|| (ended.plus_ms(retention_ms), Deadline::Preparations(record.key)))
+}
+
+/// Whether a job counts for the quota. A job that a schedule made does not; the schedule counts
+/// instead.
+pub fn counts_as_active(record: &JobRecord) -> bool {
+    !matches!(record.state, JobState::Completed | JobState::Deleting)
+        && record.id.schedule().is_none()
+}
+
+impl JobRecord {
+    /// When the whole job is ended, whether its tasks run or wait; `None` if the job has no such
+    /// limit, or has ended.
+    pub fn deadline(&self) -> Option<Timestamp> {
+        let limit_ms = self.spec.constraints.max_wall_clock.as_limit_ms()?;
+        check_not_ended(self.state).is_ok().then(|| self.created.plus_ms(limit_ms))
+    }
+
+    /// Refuses to add or reactivate tasks if the job is ending or has ended.
+    pub fn takes_tasks(&self) -> Result<(), Refusal> {
+        check_not_ended(self.state)
+    }
+
+    /// The time at which [`Action::JobBegin`](crate::state::Action::JobBegin) is due.
+    pub(in crate::state) fn begins_at(&self) -> Option<Timestamp> {
+        self.spec.start.as_ref()?.not_before.filter(|_| self.takes_tasks().is_ok())
+    }
+
+    pub fn cluster_hold(&self) -> Option<ClusterHold> {
+        self.spec.start.as_ref()?.cluster_hold
     }
 }

@@ -37,3 +37,10 @@ impl ScheduleRecord {
         Arc::make_mut(&mut self.spec)
     }
 }
+
+impl ScheduleRecord {
+    /// Whether the schedule counts towards the quota of active jobs and schedules.
+    pub(in crate::state) fn counts_towards_quota(&self) -> bool {
+        !matches!(self.state, ScheduleState::Completed | ScheduleState::Deleting)
+    }
+}

@@ -225,3 +225,20 @@ impl TaskRecord {
         }
     }
 }
+
+impl TaskRecord {
+    /// The attempt that has borrowed this task.
+    pub(in crate::state) fn borrower(&self) -> Option<AttemptRef> {
+        match self.place {
+            TaskPlace::Borrowed { task, attempt, .. } => Some(AttemptRef { task, attempt }),
+            _ => None,
+        }
+    }
+
+    pub fn time_limit_ms(&self) -> Option<u64> {
+        self.constraints.max_wall_clock.as_limit_ms()
+    }
+}
+
+/// Maximum tasks per array.
+pub const ARRAY_MAX: u32 = 10_000_000;

@@ -4,9 +4,10 @@
 //! the planner, the first ready task of a job stands for all its tasks with as many slots.
 
 use crate::state::cluster::Cluster;
-use crate::state::index::IndexedJob;
-use crate::state::people::{HeldResources, Person};
 use crate::state::query::ReadyPool;
+use crate::state::records::Person;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::usage::amounts::HeldResources;
 use lote_types::model::{RemoteName, Resources};
 use std::collections::BTreeMap;
 
@@ -115,7 +116,7 @@ impl Cluster {
             for (_, _, jobs) in view.shapes().filter(|(_, shape, _)| shape.names_remote(name)) {
                 let first_jobs = jobs.in_order().take(JOBS_PER_SHAPE_MAX);
                 let first_jobs = first_jobs.filter_map(|ready| self.jobs.get(&ready.job));
-                found.extend(first_jobs.map(|job| (view, &**job)));
+                found.extend(first_jobs.map(|job| (view, job)));
             }
         }
         found

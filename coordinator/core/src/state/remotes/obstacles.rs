@@ -1,9 +1,9 @@
 //! Finds what keeps a remote from running a task, even on a new worker.
 
-use super::RemoteRecord;
 use crate::state::cluster::Cluster;
-use crate::state::index::IndexedJob;
 use crate::state::records::TaskRecord;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::members::remotes::RemoteRecord;
 use lote_types::format::duration;
 use lote_types::model::{PoolId, RemoteName, Resources, is_gpu_type, longest_task_ms};
 use std::fmt;

@@ -1,8 +1,8 @@
 //! Decides which nodes and tasks the workers of remotes, and other temporary workers, may get.
 
 use crate::state::cluster::Cluster;
-use crate::state::index::IndexedJob;
 use crate::state::records::{PoolRecord, TaskRecord};
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
 use lote_types::model::{AccountId, HostKey, JobKey, PoolKey, Timestamp, longest_task_ms};
 
 /// The end of a temporary worker that has a time limit.

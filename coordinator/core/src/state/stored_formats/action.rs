@@ -1,16 +1,16 @@
 //! An exact copy of the command types of release 430dd06. [`crate::state::Action`] documents them.
 
 use crate::autoscale::Targets;
-use crate::state::accounts::access_tokens::AccessChange;
-use crate::state::accounts::certificates::CertificateChange;
 use crate::state::blobs::BlobAction;
 use crate::state::cluster_version::{ClusterVersion, VersionSupportReport};
 use crate::state::command::{
     AdmissionRequest, CursorKey, IdempotencyKey, KeyChange, NodeChange, PackageChange,
     Precondition, SteppedRange, TokenClaim,
 };
-use crate::state::pools::autoscale::{PoolCounts, ScalingChange, ScalingRun};
 use crate::state::records::ClusterSettings;
+use crate::state::subjects::accounts::access::AccessChange;
+use crate::state::subjects::accounts::certificates::CertificateChange;
+use crate::state::subjects::pools::scaling::{PoolCounts, ScalingChange, ScalingRun};
 use lote_types::model::{
     AccountId, ApplicationId, AttemptRef, BootId, DeallocationOption, DisableTasks, HostCapacity,
     HostKey, JobEnd, JobId, JobKey, MemberRole, NodeError, NodeKey, PackageReference, PoolId,

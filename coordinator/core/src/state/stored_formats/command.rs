@@ -1,10 +1,10 @@
 //! Converts commands to and from the format of the older releases.
 
 use super::{RELEASED_FORMAT_VERSION, action as released};
-use crate::state::accounts::audit::AuditedChange;
 use crate::state::command::{
     Action, Command, ReplacementMode, SIZE_MAX, ScheduleOperation, TaskAdd, TaskArray,
 };
+use crate::state::subjects::accounts::audit::AuditedChange;
 use lote_types::model::{AttemptRef, JobId, ReportedAttemptDetails, TaskDependencyRules};
 use lote_types::protocol::codec;
 use lote_types::stored_formats::host::AttemptDetailList;

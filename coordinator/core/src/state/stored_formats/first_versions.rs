@@ -6,11 +6,11 @@ mod specs;
 
 use self::specs::JobUse;
 use super::command::single_fact_list;
-use crate::state::accounts::access_tokens::{AccessChange, Rights};
-use crate::state::accounts::audit::AuditActor;
 use crate::state::blobs::BlobAction;
 use crate::state::cluster_version::{ClusterVersion, OLDEST};
 use crate::state::command::{Action, NodeChange, PackageChange, ScheduleOperation};
+use crate::state::subjects::accounts::access::{AccessChange, Rights};
+use crate::state::subjects::accounts::audit::AuditActor;
 use lote_types::model::{AttemptRef, ReportedAttemptDetails};
 use lote_types::stored_formats::host::AttemptDetailList;
 

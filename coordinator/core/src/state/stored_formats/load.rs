@@ -3,11 +3,13 @@
 
 use super::rows::ReleasedRows;
 use super::{RELEASED_FORMAT_VERSION, records as released};
-use crate::state::cluster::LoadError;
-use crate::state::index::{IndexedJob, IndexedPool, IndexedSchedule};
 use crate::state::persistence::keys::StoreTable;
+use crate::state::persistence::stored_row::LoadError;
 use crate::state::records::{JobRecord, JobTaskCounts, PoolRecord, ScheduleRecord};
-use crate::state::tasks::arrays::ArrayRecord;
+use crate::state::subjects::jobs::arrays::ArrayRecord;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::pools::IndexedPool;
+use crate::state::subjects::schedules::IndexedSchedule;
 use lote_types::protocol::codec;
 use lote_types::spec;
 use lote_types::stored_formats::job::{JobCold, JobExtra, JobSpec, ScheduleCold, ScheduleSpec};

@@ -5,12 +5,14 @@
 
 use super::records as released;
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::index::{IndexedJob, IndexedPool, IndexedSchedule};
 use crate::state::persistence::keys;
 use crate::state::persistence::keys::{RowKey, StoreTable};
 use crate::state::persistence::spec_rows::{JobRowChange, PoolRowChange, ScheduleRowChange};
 use crate::state::records::{JobRecord, PoolRecord, ScheduleRecord};
-use crate::state::tasks::arrays::ArrayRecord;
+use crate::state::subjects::jobs::arrays::ArrayRecord;
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::pools::IndexedPool;
+use crate::state::subjects::schedules::IndexedSchedule;
 use lote_types::model::{AccountId, TaskKey};
 use lote_types::spec;
 use lote_types::stored_formats::job::{JobExtra, JobSpec, ScheduleSpec};

@@ -1,9 +1,9 @@
-use crate::state::accounts::audit::{AuditActor, AuditedChange};
 use crate::state::command::{
     Action, Command, IdempotencyKey, SIZE_MAX, ScheduleOperation, TaskAdd,
 };
 use crate::state::persistence::keys;
 use crate::state::persistence::keys::StoreTable;
+use crate::state::subjects::accounts::audit::{AuditActor, AuditedChange};
 use crate::state::testing::*;
 use crate::state::{ClusterVersion, CommandOutcome, Precondition, read_task_spec};
 use lote_types::model::*;

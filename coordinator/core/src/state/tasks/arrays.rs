@@ -8,30 +8,22 @@
 
 use super::check_dependencies_and_exits;
 use crate::state::applying::apply_context::{ApplyContext, RECORDS_MAX};
-use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::applying::stored_message::StoredMessage;
-use crate::state::cluster::{Cluster, LoadError};
+use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, SteppedRange, TaskArray};
-use crate::state::index::{ConstEmpty, IndexedJob};
-use crate::state::jobs::task_dependencies::canonical_number;
-use crate::state::persistence::keys;
-use crate::state::records::{TaskPlace, TaskRecord};
-use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use crate::state::records::{ARRAY_MAX, TaskPlace, canonical_number};
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::subjects::jobs::arrays::{ArrayRecord, ArraySegmentRecord};
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
+use crate::state::subjects::operations::cursors::{CursorOperation, CursorRecord};
 use lote_types::model::{
-    AccountId, EnvironmentSetting, JobId, JobKey, NodeKey, OutputTo, ResourceSource,
-    TaskConstraints, TaskDependencyRules, TaskId, TaskKey,
+    EnvironmentSetting, JobId, JobKey, OutputTo, ResourceSource, TaskId, TaskKey,
 };
 use lote_types::parse::parallel_placeholders::fill_plain;
 use lote_types::spec::TaskSpec;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::collections::BTreeMap;
-use std::ops::Bound;
-use std::sync::Arc;
 
-/// Maximum tasks per array.
-pub const ARRAY_MAX: u32 = 10_000_000;
 /// The environment variable that holds an array task's number.
 const INDEX_VARIABLE: &str = "LOTE_ARRAY_INDEX";
 /// Placeholder that is replaced by the task's number.
@@ -46,10 +38,6 @@ impl SteppedRange {
         i32::try_from(last).is_ok().then_some(last)
     }
 
-    fn number_at(self, index: u32) -> u32 {
-        self.first.saturating_add(self.step.saturating_mul(index))
-    }
-
     /// The position in this sequence of the task id `id`, read as a number; `None` if the sequence
     /// does not contain it.
     fn index_of(self, id: &TaskId) -> Option<u32> {
@@ -60,10 +48,6 @@ impl SteppedRange {
 }
 
 impl TaskArray {
-    fn shared_ties(&self) -> Option<Arc<TaskDependencyRules>> {
-        Some(&self.task.ties).filter(|ties| !ties.is_empty()).cloned().map(Arc::new)
-    }
-
     /// The spec of the task at `index`: its number replaces `{}` in the command line, in the names
     /// of input files and in output paths. The spec is computed on each read and is not part of the
     /// state.
@@ -109,170 +93,6 @@ impl TaskArray {
         spec.fill_outputs();
         spec.fill_patterns();
         spec
-    }
-}
-
-/// The data that all tasks of an array share.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) struct ArrayRecord {
-    /// The key reserved for the array's first task; unique among arrays.
-    pub key: TaskKey,
-    pub account: AccountId,
-    pub job: JobKey,
-    pub array: TaskArray,
-    /// The tasks' constraints, with the job's defaults filled in when the array was added.
-    pub constraints: TaskConstraints,
-    pub affinity: Option<NodeKey>,
-}
-
-/// A segment of an array: tasks that were added together and have consecutive keys.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) struct ArraySegmentRecord {
-    first: TaskKey,
-    job: JobKey,
-    array: TaskKey,
-    /// The position of the first task in the array.
-    place: u32,
-    count: u32,
-    /// The version that the tasks got when they were added.
-    version: RecordVersion,
-    /// Whether the tasks had to wait for dependencies when they were added.
-    dependent: bool,
-    /// One bit per task, starting at the lowest bit of the first byte: set if the task has its own
-    /// row or was removed. Trailing zero bytes are omitted.
-    apart: Vec<u8>,
-}
-
-impl ArraySegmentRecord {
-    fn offset(&self, task: TaskKey) -> Option<u32> {
-        let offset = u32::try_from(task.0.checked_sub(self.first.0)?).ok()?;
-        (offset < self.count).then_some(offset)
-    }
-
-    fn key(&self, offset: u32) -> TaskKey {
-        TaskKey(self.first.0 + u64::from(offset))
-    }
-
-    fn is_apart(&self, offset: u32) -> bool {
-        self.apart.get(offset as usize / 8).is_some_and(|byte| byte & (1 << (offset % 8)) != 0)
-    }
-
-    fn set_apart(&mut self, offset: u32) -> bool {
-        if self.is_apart(offset) {
-            return false;
-        }
-
-        let byte_index = offset as usize / 8;
-        if self.apart.len() <= byte_index {
-            self.apart.resize(byte_index + 1, 0);
-        }
-        if let Some(byte) = self.apart.get_mut(byte_index) {
-            *byte |= 1 << (offset % 8);
-        }
-
-        true
-    }
-
-    /// The record of the task at `offset`, as it was when added.
-    fn task(&self, array: &ArrayRecord, offset: u32) -> TaskRecord {
-        let id = TaskId::of_number(array.array.numbers.number_at(self.place + offset));
-        TaskRecord {
-            place: if self.dependent { TaskPlace::Dependent } else { TaskPlace::Ready },
-            slots: array.array.task.slots.max(1),
-            constraints: array.constraints,
-            affinity: array.affinity,
-            ..TaskRecord::new(self.key(offset), array.account, array.job, id, self.version)
-        }
-    }
-}
-
-#[derive(Debug, Clone)]
-struct ArraySegment {
-    record: ArraySegmentRecord,
-    /// The number of the segment's tasks that still exist.
-    alive: u32,
-}
-
-/// The arrays of one job.
-#[derive(Debug, Clone, Default)]
-pub(in crate::state) struct Arrays {
-    arrays: BTreeMap<TaskKey, Arc<ArrayRecord>>,
-    /// Array segments by the key of their first task.
-    segments: BTreeMap<TaskKey, ArraySegment>,
-}
-
-/// The store rows that exist for a task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::state) enum StoredTaskRows {
-    /// A record row and a spec row: the task belongs to no array.
-    All,
-    /// Only a record row; the array's row holds the rest.
-    Record,
-    None,
-}
-
-impl ConstEmpty for Arrays {
-    const EMPTY: &'static Self = &Arrays { arrays: BTreeMap::new(), segments: BTreeMap::new() };
-}
-
-impl Arrays {
-    pub fn is_empty(&self) -> bool {
-        self.arrays.is_empty()
-    }
-
-    fn segment_of(&self, task: TaskKey) -> Option<(u32, &ArraySegment)> {
-        let (_, segment) = self.segments.range(..=task).next_back()?;
-        Some((segment.record.offset(task)?, segment))
-    }
-
-    fn segment_mut(&mut self, task: TaskKey) -> Option<(u32, &mut ArraySegment)> {
-        let (_, segment) = self.segments.range_mut(..=task).next_back()?;
-        Some((segment.record.offset(task)?, segment))
-    }
-
-    /// Marks an array task as having its own row. Returns the key of its segment, or `None` if the
-    /// task was already marked.
-    pub fn set_apart(&mut self, task: TaskKey) -> Option<TaskKey> {
-        let (offset, segment) = self.segment_mut(task)?;
-        segment.record.set_apart(offset).then_some(segment.record.first)
-    }
-
-    /// Whether an array has no tasks. Assumes that the task keys of different arrays do not
-    /// interleave.
-    fn has_no_tasks(&self, array: TaskKey) -> bool {
-        let next = self.segments.range((Bound::Included(array), Bound::Unbounded)).next();
-        next.is_none_or(|(_, segment)| segment.record.array != array)
-    }
-
-    /// Checks the invariants of the arrays, for [`crate::state::invariants`].
-    pub(in crate::state) fn check(
-        &self,
-        cluster: &Cluster,
-        is_growing: bool,
-    ) -> Result<(), String> {
-        for ArraySegment { record, alive } in self.segments.values() {
-            let array =
-                self.arrays.get(&record.array).ok_or_else(|| format!("{record:?} has no array"))?;
-            let mut found = 0;
-            for offset in 0..record.count {
-                let task = cluster.task(record.key(offset));
-                found += u32::from(task.is_some());
-                if !record.is_apart(offset) && task != Some(&record.task(array, offset)) {
-                    return Err(format!(
-                        "{task:?} has no row and is not as it was added, in {record:?}"
-                    ));
-                }
-            }
-
-            if found != *alive || found == 0 {
-                return Err(format!("{found} tasks are there, {alive} are counted, of {record:?}"));
-            }
-        }
-
-        let mut complete_arrays = self.arrays.keys().rev().skip(usize::from(is_growing));
-        complete_arrays
-            .find(|array| self.has_no_tasks(**array))
-            .map_or(Ok(()), |array| Err(format!("{array} has no tasks")))
     }
 }
 
@@ -339,7 +159,7 @@ impl Cluster {
         array: &TaskArray,
     ) -> Result<(), Refusal> {
         check_shape(array, self.version())?;
-        if self.cursors.contains_key(&CursorKey::Array(job.record.key)) {
+        if self.operations.is_unfinished(CursorKey::Array(job.record.key)) {
             let detail = StoredMessage::AnotherArrayIsBeingAdded.text(self.version());
             return refuse(RefusalCode::OperationInvalidForCurrentState, detail);
         }
@@ -396,26 +216,16 @@ impl Cluster {
         array: &TaskArray,
     ) -> Reply {
         let affinity = self.resolve_affinity(job_key, &array.task.spec.affinity_id);
-        let key = self.meta.last_task.next();
+        let key = self.counters.last_task().next();
         let constraints = self.new_constraints(job_key, &array.task);
         let array = TaskArray {
             numbers: array.numbers,
             task: self.with_slurm_numbers(job_key, &array.task).into_owned(),
         };
 
-        let job =
-            self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
-        let record = ArrayRecord {
-            key,
-            account: job.record.account,
-            job: job_key,
-            array,
-            constraints,
-            affinity,
-        };
-
-        context.put_array(&record);
-        job.arrays.arrays.insert(key, Arc::new(record));
+        let account = self.job(job_key).ok_or(RefusalCode::JobNotFound)?.account;
+        let record = ArrayRecord { key, account, job: job_key, array, constraints, affinity };
+        self.jobs.add_array(context, record);
 
         self.advance_cursor(
             context,
@@ -428,6 +238,16 @@ impl Cluster {
         Ok(CommandOutcome::Done)
     }
 
+    /// Removes the job's last array if it has no tasks and is not still being added.
+    pub(in crate::state) fn drop_empty_last_array(
+        &mut self,
+        context: &mut ApplyContext,
+        job: JobKey,
+    ) {
+        let is_growing = self.operations.is_unfinished(CursorKey::Array(job));
+        self.jobs.drop_empty_array(context, job, None, is_growing);
+    }
+
     /// Creates the next segment of tasks of the array being added, skipping ids that exist. Returns
     /// whether the array is complete.
     pub(in crate::state) fn add_array_segment(
@@ -437,7 +257,7 @@ impl Cluster {
         position: &mut u64,
     ) -> bool {
         self.on_tasks_added(context, job_key);
-        let last = self.jobs.get(&job_key).and_then(|job| job.arrays.arrays.values().next_back());
+        let last = self.jobs.get(&job_key).and_then(|job| job.arrays.records().next_back());
         let Some(array) = last.cloned() else { return true };
         let numbers = array.array.numbers;
 
@@ -452,7 +272,7 @@ impl Cluster {
 
         context.budget = context.budget.saturating_sub(count as usize);
         let mut record = ArraySegmentRecord {
-            first: self.meta.last_task.next(),
+            first: self.counters.issue_tasks(count),
             job: job_key,
             array: array.key,
             place: index,
@@ -461,14 +281,12 @@ impl Cluster {
             dependent: false,
             apart: Vec::new(),
         };
-        self.meta.last_task = record.key(count - 1);
 
         let ties = array.array.shared_ties();
         let mut alive = 0;
         let id_and_key =
             |offset| (TaskId::of_number(numbers.number_at(index + offset)), record.key(offset));
-        let Some(job) = self.jobs.get_mut(&job_key) else { return true };
-        for taken in job.tasks.insert_new((0..count).map(id_and_key).collect()) {
+        for taken in self.jobs.add_task_names(job_key, (0..count).map(id_and_key).collect()) {
             if let Some(offset) = record.offset(taken) {
                 record.set_apart(offset);
             }
@@ -479,31 +297,26 @@ impl Cluster {
                 continue;
             }
             let key = record.key(offset);
-            if let Some(ties) = &ties
-                && let Some(job) = self.jobs.get_mut(&job_key)
-            {
-                job.dependencies.insert(key, ties.clone());
+            if let Some(ties) = &ties {
+                self.jobs.share_task_ties(job_key, key, ties.clone());
             }
 
             // One `dependent` flag serves the whole segment: its tasks are the newest, so satisfied
             // dependencies reach them last.
             record.dependent =
-                self.state_from_dependencies(context, job_key, key) == TaskPlace::Dependent;
+                self.jobs.state_from_dependencies(context, job_key, key) == TaskPlace::Dependent;
             let task = record.task(&array, offset);
-            if let Some(job) = self.jobs.get_mut(&job_key) {
-                job.record_manager(&task.id, key, task.created);
-            }
-
-            self.update_task_indexes(key, job_key, None, Some(self.index_entry(&task)));
             let id = task.id.clone();
-            self.tasks.insert(key, task);
+            self.jobs.recognise_manager(job_key, &id, key, task.created);
+
+            let entry = self.tasks.add_array_element(task);
+            self.update_task_indexes(key, job_key, None, Some(entry));
             self.update_superseded(context, job_key, &id);
             alive += 1;
         }
 
-        if let Some(job) = self.jobs.get_mut(&job_key).filter(|_| alive > 0) {
-            context.put(keys::array_segment(array.account, record.first), &record);
-            job.arrays.segments.insert(record.first, ArraySegment { record, alive });
+        if alive > 0 {
+            self.jobs.add_array_segment(context, record, alive);
         }
 
         context.jobs.insert(job_key);
@@ -513,8 +326,8 @@ impl Cluster {
 
     /// Whether the id is reserved for an array task that has not been added yet.
     pub(in crate::state) fn is_reserved_by_array(&self, job: JobKey, id: &TaskId) -> bool {
-        let Some(cursor) = self.cursors.get(&CursorKey::Array(job)) else { return false };
-        let array = self.jobs.get(&job).and_then(|job| job.arrays.arrays.values().next_back());
+        let Some(cursor) = self.operations.cursor(CursorKey::Array(job)) else { return false };
+        let array = self.jobs.get(&job).and_then(|job| job.arrays.records().next_back());
         let index = array.and_then(|array| array.array.numbers.index_of(id));
         index.is_some_and(|index| u64::from(index) >= cursor.position)
     }
@@ -522,148 +335,36 @@ impl Cluster {
     /// Stops adding an array's remaining tasks because the job ends.
     pub(in crate::state) fn stop_array(&mut self, context: &mut ApplyContext, job: JobKey) {
         let key = CursorKey::Array(job);
-        if self.cursors.contains_key(&key) {
-            self.drop_cursor(context, key);
-            self.drop_empty_array(context, job, None);
+        if self.operations.is_unfinished(key) {
+            self.operations.drop_cursor(context, key);
+            self.drop_empty_last_array(context, job);
         }
-    }
-
-    /// Removes `array` (default: the job's last array) if it has no tasks and is not still being
-    /// added.
-    pub(in crate::state) fn drop_empty_array(
-        &mut self,
-        context: &mut ApplyContext,
-        job_key: JobKey,
-        array: Option<TaskKey>,
-    ) {
-        let is_growing = self.cursors.contains_key(&CursorKey::Array(job_key));
-        let Some(job) = self.jobs.get_mut(&job_key) else { return };
-        let last = job.arrays.arrays.keys().next_back().copied();
-        let Some(array) = array.or(last).filter(|array| !is_growing || Some(*array) != last) else {
-            return;
-        };
-
-        if job.arrays.has_no_tasks(array) && job.arrays.arrays.remove(&array).is_some() {
-            context.delete(keys::array(job.record.account, array));
-        }
-    }
-
-    /// Removes a task from its array, and returns which rows the task has.
-    pub(in crate::state) fn leave_array(
-        &mut self,
-        context: &mut ApplyContext,
-        task: &TaskRecord,
-    ) -> StoredTaskRows {
-        let Some(job) = self.jobs.get_mut(&task.job) else { return StoredTaskRows::All };
-        let Some((offset, segment)) = job.arrays.segment_mut(task.key) else {
-            return StoredTaskRows::All;
-        };
-
-        let rows = if segment.record.set_apart(offset) {
-            StoredTaskRows::None
-        } else {
-            StoredTaskRows::Record
-        };
-
-        segment.alive = segment.alive.saturating_sub(1);
-        let first = segment.record.first;
-        let array = segment.record.array;
-        let is_empty = segment.alive == 0;
-        context.stretches.insert((task.account, task.job, first));
-        if is_empty {
-            job.arrays.segments.remove(&first);
-            self.drop_empty_array(context, task.job, Some(array));
-        }
-
-        rows
-    }
-
-    /// Writes the rows of changed array segments, and deletes the rows of removed segments.
-    pub(in crate::state) fn write_array_segments(&self, context: &mut ApplyContext) {
-        while let Some((account, job, first)) = context.stretches.pop_first() {
-            let segment = self.jobs.get(&job).and_then(|job| job.arrays.segments.get(&first));
-            match segment {
-                Some(segment) => context.put(keys::array_segment(account, first), &segment.record),
-                None => context.delete(keys::array_segment(account, first)),
-            }
-        }
-    }
-
-    /// Loads arrays and recreates their tasks that have no rows. All tasks with rows must already
-    /// be loaded.
-    pub(in crate::state) fn load_arrays(
-        &mut self,
-        arrays: Vec<ArrayRecord>,
-        segments: Vec<ArraySegmentRecord>,
-    ) -> Result<(), LoadError> {
-        let orphaned = |record: &dyn std::fmt::Debug| {
-            LoadError::Inconsistent(format!(
-                "an array record belongs to a job or array that does not exist: {record:?}"
-            ))
-        };
-
-        for array in arrays {
-            let job = self.jobs.get_mut(&array.job).ok_or_else(|| orphaned(&array))?;
-            job.arrays.arrays.insert(array.key, Arc::new(array));
-        }
-
-        for record in segments {
-            let job = self.jobs.get_mut(&record.job).ok_or_else(|| orphaned(&record))?;
-            let array =
-                job.arrays.arrays.get(&record.array).cloned().ok_or_else(|| orphaned(&record))?;
-            if record.count as usize > RECORDS_MAX {
-                return Err(LoadError::Inconsistent(format!(
-                    "an array record contains too many tasks: {record:?}"
-                )));
-            }
-
-            let ties = array.array.shared_ties();
-            let mut alive = 0;
-            for offset in 0..record.count {
-                let key = record.key(offset);
-                if !record.is_apart(offset) {
-                    self.tasks.insert(key, record.task(&array, offset));
-                } else if !self.tasks.contains(key) {
-                    continue;
-                }
-                alive += 1;
-                if let Some(ties) = &ties {
-                    job.dependencies.insert(key, ties.clone());
-                }
-            }
-
-            job.arrays.segments.insert(record.first, ArraySegment { record, alive });
-        }
-
-        Ok(())
     }
 
     /// The spec of a task of an array. `None`: the task belongs to no array, and its spec has a
     /// row.
     pub fn array_task_spec(&self, task: TaskKey) -> Option<TaskSpec> {
         let arrays = &self.jobs.get(&self.tasks.get(task)?.job)?.arrays;
-        let (offset, segment) = arrays.segment_of(task)?;
-        let array = &arrays.arrays.get(&segment.record.array)?.array;
-        Some(array.spec(segment.record.place + offset))
+        let (record, index) = arrays.array_of(task)?;
+        Some(record.array.spec(index))
     }
 
     /// The array that a task belongs to, with the key that identifies the array.
     pub fn array_of(&self, task: TaskKey) -> Option<(TaskKey, &TaskArray)> {
         let arrays = &self.jobs.get(&self.tasks.get(task)?.job)?.arrays;
-        let key = arrays.segment_of(task)?.1.record.array;
-        Some((key, &arrays.arrays.get(&key)?.array))
+        arrays.array_of(task).map(|(record, _)| (record.key, &record.array))
     }
 
     /// The arrays of a job, in the order in which they were added.
     pub fn arrays_of(&self, job: JobKey) -> impl Iterator<Item = &TaskArray> {
-        let arrays = self.jobs.get(&job).into_iter().flat_map(|job| job.arrays.arrays.values());
+        let arrays = self.jobs.get(&job).into_iter().flat_map(|job| job.arrays.records());
         arrays.map(|record| &record.array)
     }
 
     /// The number of array tasks that are still to be added to a job.
     pub fn array_left(&self, job: JobKey) -> u64 {
-        let Some(cursor) = self.cursors.get(&CursorKey::Array(job)) else { return 0 };
-        let array = self.jobs.get(&job).and_then(|job| job.arrays.arrays.values().next_back());
+        let Some(cursor) = self.operations.cursor(CursorKey::Array(job)) else { return 0 };
+        let array = self.jobs.get(&job).and_then(|job| job.arrays.records().next_back());
         array
             .map_or(0, |array| u64::from(array.array.numbers.count).saturating_sub(cursor.position))
     }

@@ -8,33 +8,18 @@
 
 use crate::state::applying::apply_context::{ApplyContext, RECORDS_MAX};
 use crate::state::attempts::prepare_release::chore_directory;
-use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::index::Deadline;
+use crate::state::cluster::Cluster;
+use crate::state::events::StateEvent;
 use crate::state::persistence::spec_rows::JobRowChange;
-use crate::state::records::{ChoreKind, JobRecord};
+use crate::state::records::{ALL_NODES, ChoreKind, JobRecord, preparation_removal_deadline};
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
-use lote_types::model::{HostKey, JobId, JobKey, JobState, NodeKey, TaskKey, Timestamp};
-
-/// Sorts after every node key. In `preparations_removed` it means that the directories are removed
-/// on all nodes.
-const ALL_NODES: NodeKey = NodeKey(u32::MAX);
-
-/// The deadline for removing the directories of a job's preparations, unless they are already
-/// removed.
-pub(in crate::state) fn preparation_removal_deadline(
-    record: &JobRecord,
-) -> Option<(Timestamp, Deadline)> {
-    let ended = record.ended.filter(|_| record.state == JobState::Completed)?;
-    let retention_ms = record.spec.preparation.as_ref()?.constraints.retention.as_limit_ms()?;
-    let is_removed = record.preparations_removed == Some(ALL_NODES);
-    (!is_removed).then(|| (ended.plus_ms(retention_ms), Deadline::Preparations(record.key)))
-}
+use lote_types::model::{HostKey, JobId, JobKey, JobState, NodeKey, TaskKey};
 
 impl Cluster {
     /// Returns the tasks in `kept` (as a host reported them for a node) whose directories may be
     /// removed.
     pub fn leftovers(&self, host: HostKey, node: NodeKey, kept: &[TaskKey]) -> Vec<TaskKey> {
-        let is_on_host = self.nodes.get(node).is_some_and(|node| node.record.host == host);
+        let is_on_host = self.pools.node(node).is_some_and(|node| node.record.host == host);
         let kept = kept.iter().copied().filter(|_| is_on_host);
         kept.filter(|task| {
             let is_known =
@@ -60,7 +45,7 @@ impl Cluster {
 
     /// Whether the directory of a job preparation or release task must still be kept.
     fn keeps_chore_directory(&self, node: NodeKey, key: TaskKey) -> bool {
-        let Some(chore) = self.chores.get(&key) else { return false };
+        let Some(chore) = self.tasks.chore(key) else { return false };
         let removed = self.job(chore.job).and_then(|job| job.preparations_removed);
         chore.kind == ChoreKind::Release || removed < Some(node)
     }
@@ -74,16 +59,17 @@ impl Cluster {
     ) -> Reply {
         let job = self.jobs.get(&key).ok_or(RefusalCode::Fenced)?;
         let now = self.age_clock_since_v14();
-        let due = preparation_removal_deadline(&job.record).filter(|(at, _)| *at <= now);
-        let due = due.ok_or(RefusalCode::Fenced)?;
+        if preparation_removal_deadline(&job.record).is_none_or(|(due, _)| now < due) {
+            return Err(RefusalCode::Fenced.into());
+        }
 
         let from = job.record.preparations_removed.map_or(NodeKey(0), NodeKey::next);
         let kind = ChoreKind::Preparation;
         let chores = job.chores.range((kind, from)..=(kind, ALL_NODES)).take(RECORDS_MAX);
         let chores: Vec<_> = chores.map(|((_, node), chore)| (*node, *chore)).collect();
         for (node, chore) in &chores {
-            let directory = self.chores.get(chore).and_then(|chore| chore_directory(job, chore));
-            if let Some(directory) = directory.filter(|_| self.nodes.contains_key(node)) {
+            let directory = self.tasks.chore(*chore).and_then(|chore| chore_directory(job, chore));
+            if let Some(directory) = directory.filter(|_| self.pools.has_node(node)) {
                 context.event(StateEvent::Clean { node: *node, directory });
             }
         }
@@ -92,12 +78,9 @@ impl Cluster {
             .last()
             .filter(|_| chores.len() == RECORDS_MAX)
             .map_or(ALL_NODES, |(node, _)| *node);
-        let Some(job) = self.jobs.get_mut(&key) else { return Ok(CommandOutcome::Done) };
-        job.record.preparations_removed = Some(last_node);
-        job.store(context, JobRowChange::PreparationsRemoved);
-        if last_node == ALL_NODES {
-            self.deadlines.remove(&due);
-        }
+        self.jobs.change(context, key, JobRowChange::PreparationsRemoved, |job| {
+            job.preparations_removed = Some(last_node);
+        });
         Ok(CommandOutcome::Done)
     }
 }

@@ -5,10 +5,9 @@
 //! that can be found by reading a few records are detected.
 
 use crate::state::cluster::Cluster;
-use crate::state::index::IndexedJob;
-use crate::state::jobs::task_dependencies::Dependency;
 use crate::state::query::WaitReason;
-use crate::state::records::{TaskPlace, TaskRecord};
+use crate::state::records::{Dependency, TaskPlace, TaskRecord};
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
 use lote_types::model::{JobKey, PoolId, TaskId, TaskKey, TaskState};
 use std::collections::BTreeSet;
 use std::fmt;

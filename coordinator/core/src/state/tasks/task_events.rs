@@ -2,63 +2,10 @@
 //! stores them: every coordinator produces the same events, since it applies the same log.
 
 use crate::state::applying::apply_context::ApplyContext;
-use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster::Cluster;
+use crate::state::events::{StateEvent, TaskEventKind, TaskKind, TaskLifecycleEvent};
 use crate::state::records::{ChoreKind, ChoreRecord, TaskRecord};
-use lote_types::model::{
-    AccountId, FailureInfo, JobId, NodeKey, PoolId, TaskId, TaskKey, Timestamp,
-};
-
-/// The kind of a task event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TaskEventKind {
-    /// An attempt began to run.
-    Start,
-    /// The task completed, successfully or not.
-    Complete,
-    /// The task completed with a failure; emitted in addition to `Complete`.
-    Fail,
-    /// The task could not run on its assigned node and will be tried elsewhere.
-    ScheduleFail,
-    /// The task ran and goes back to the queue.
-    Requeue,
-    SpecialStart,
-    SpecialComplete,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TaskKind {
-    User,
-    JobManager,
-    JobPreparation,
-    JobRelease,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TaskLifecycleEvent {
-    /// The index of the log entry. Together with the event's position in that entry, it identifies
-    /// the event on every coordinator.
-    pub index: u64,
-    pub at: Timestamp,
-    pub account: AccountId,
-    pub happened: TaskEventKind,
-    pub kind: TaskKind,
-    pub job: JobId,
-    pub task: TaskId,
-    pub attempt: u32,
-    pub slots: u16,
-    pub pool: Option<PoolId>,
-    pub node: Option<String>,
-    /// The number of nodes of a multi-node task.
-    pub instances: Option<u16>,
-    pub max_retry_count: i32,
-    pub retry_count: u32,
-    pub requeue_count: u32,
-    pub started: Option<Timestamp>,
-    pub ended: Option<Timestamp>,
-    pub exit_code: Option<i32>,
-    /// Why the task failed or could not be placed.
-    pub failure: Option<FailureInfo>,
-}
+use lote_types::model::{NodeKey, PoolId, TaskKey};
 
 impl Cluster {
     /// Emits an event with the task's current record.

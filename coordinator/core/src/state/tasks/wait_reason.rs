@@ -1,10 +1,10 @@
 //! The reasons why tasks wait, and the messages that explain them.
 
 use crate::state::jobs::start_conditions::StartObstacle;
-use crate::state::jobs::task_dependencies::Dependency;
 use crate::state::members::worker_owners::OwnerRemedy;
 use crate::state::people::user_limits::UserLimit;
 use crate::state::pools::blocked_workers::BlockedWorker;
+use crate::state::records::Dependency;
 use crate::state::remotes::RemoteObstacle;
 use lote_types::model::{
     JobState, Mib, NodeKey, PoolId, RemoteName, Resources, TaskId, TaskState, Timestamp,

@@ -15,18 +15,17 @@
 //! the same protection from a second copy as the task itself (`awaited_copies`).
 
 use crate::state::applying::apply_context::{ApplyContext, RECORDS_MAX};
-use crate::state::applying::long_operations::{CursorOperation, CursorRecord};
 use crate::state::attempts::attempt_ends::Completion;
 use crate::state::attempts::exit_conditions::FinalEnd;
-use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
-use crate::state::index::{IndexedJob, OfferedTasks};
-use crate::state::persistence::keys;
+use crate::state::events::StateEvent;
 use crate::state::records::{AwaitedEnd, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
+use crate::state::subjects::jobs::indexed_job::{IndexedJob, OfferedTasks};
+use crate::state::subjects::operations::cursors::{CursorOperation, CursorRecord};
 use lote_types::model::{
-    AccountId, Attempt, AttemptOutcome, AttemptRef, FailureInfo, JobKey, JobState, TaskKey,
-    TaskResult,
+    AttemptOutcome, AttemptRef, FailureInfo, JobKey, JobState, TaskKey, TaskResult,
 };
 use lote_types::protocol::host::AttemptEnd;
 use serde::{Deserialize, Serialize};
@@ -51,14 +50,6 @@ pub enum LoanChange {
 }
 
 impl TaskRecord {
-    /// The attempt that has borrowed this task.
-    pub fn borrower(&self) -> Option<AttemptRef> {
-        match self.place {
-            TaskPlace::Borrowed { task, attempt, .. } => Some(AttemptRef { task, attempt }),
-            _ => None,
-        }
-    }
-
     /// Whether the task has never started, and no node may still start it.
     fn is_untouched(&self) -> bool {
         let is_off_nodes = matches!(
@@ -73,17 +64,18 @@ impl TaskRecord {
 impl Cluster {
     /// Whether this attempt has declared that its own work has succeeded.
     pub fn is_warm(&self, attempt: AttemptRef) -> bool {
-        self.warm_attempts.get(&attempt.task) == Some(&attempt.attempt)
+        self.tasks.is_warm(attempt)
     }
 
     /// The warm task in which this task has ended.
     pub fn ran_in(&self, task: TaskKey) -> Option<&TaskRecord> {
-        self.task(*self.ran_in.get(&task)?)
+        self.task(self.tasks.ran_in(task)?)
     }
 
     /// The tasks that this attempt has borrowed, and whose calls have not ended.
     pub fn open_loans(&self, borrower: AttemptRef) -> impl Iterator<Item = &TaskRecord> {
-        let loans = self.task(borrower.task).and_then(|task| self.loans.get(&(task.job, borrower)));
+        let loans =
+            self.task(borrower.task).and_then(|task| self.tasks.loans_of(task.job, borrower));
         let tasks = loans.into_iter().flat_map(|loans| loans.iter());
         let tasks = tasks.filter_map(|key| self.task(key));
         tasks.filter(|task| matches!(task.place, TaskPlace::Borrowed { exit_code: None, .. }))
@@ -93,7 +85,7 @@ impl Cluster {
     pub fn may_borrow(&self, borrower: AttemptRef) -> bool {
         let Some(task) = self.task(borrower.task) else { return false };
         let Some(job) = self.jobs.get(&task.job) else { return false };
-        let node = task.held_by().and_then(|node| self.nodes.get(node));
+        let node = task.held_by().and_then(|node| self.pools.node(node));
 
         task.attempt == borrower.attempt
             && matches!(task.ending, None | Some(AwaitedEnd::Recall))
@@ -107,7 +99,7 @@ impl Cluster {
     /// Whether the task is assigned to a node that holds more tasks than it can start.
     pub fn may_be_prefetched(&self, task: &TaskRecord) -> bool {
         let TaskPlace::Assigned { node, .. } = task.place else { return false };
-        let node = self.nodes.get(node);
+        let node = self.pools.node(node);
         !self.is_warm(task.attempt_ref())
             && node.is_some_and(|node| node.load.slots() > node.record.slots.into())
     }
@@ -133,10 +125,8 @@ impl Cluster {
 
     /// The job's loans whose attempts have left their nodes.
     fn orphaned_loans(&self, job: JobKey) -> impl Iterator<Item = TaskKey> {
-        let first = AttemptRef { task: TaskKey::default(), attempt: Attempt(0) };
-        let loans = self.loans.range((job, first)..).take_while(move |((it, _), _)| *it == job);
         let is_held = |borrower| self.run(borrower).is_some_and(|run| run.is_held);
-        let orphaned = loans.filter(move |((_, borrower), _)| !is_held(*borrower));
+        let orphaned = self.tasks.loans_in(job).filter(move |(borrower, _)| !is_held(*borrower));
         orphaned.flat_map(|(_, tasks)| tasks.iter())
     }
 
@@ -214,9 +204,7 @@ impl Cluster {
             return;
         }
         let AttemptRef { task, attempt } = borrower;
-        if self.warm_attempts.insert(task, attempt) != Some(attempt) {
-            context.put(keys::warm_attempt(context.account, task), &attempt);
-        }
+        self.tasks.mark_warm(context, borrower);
 
         let Some(job) = self.jobs.get(&job) else { return };
         let except: BTreeSet<TaskKey> = except.iter().copied().collect();
@@ -276,8 +264,7 @@ impl Cluster {
         }
 
         let attempt = task.attempt_ref();
-        context.put(keys::ran_in(task.account, key), &warm_task);
-        self.ran_in.insert(key, warm_task);
+        self.tasks.record_ran_in(context, task.account, key, warm_task);
 
         let code = i32::from(exit_code);
         let completion = Completion {
@@ -297,7 +284,7 @@ impl Cluster {
     /// Begins to end the loans of the job's attempts that have left their nodes.
     pub(in crate::state) fn settle_loans(&mut self, context: &mut ApplyContext, job: JobKey) {
         let key = CursorKey::Loans(job);
-        if self.orphaned_loans(job).next().is_some() && !self.cursors.contains_key(&key) {
+        if self.orphaned_loans(job).next().is_some() && !self.operations.is_unfinished(key) {
             let cursor = CursorRecord { key, position: 0, work: CursorOperation::Loans };
             self.advance_cursor(context, cursor);
         }
@@ -328,21 +315,6 @@ impl Cluster {
             context.event(StateEvent::RetryAt { task: key, at: until });
         }
         true
-    }
-
-    /// Forgets that a task was warm or ran in another, when it is deleted or reactivated.
-    pub(in crate::state) fn forget_warm_facts(
-        &mut self,
-        context: &mut ApplyContext,
-        account: AccountId,
-        task: TaskKey,
-    ) {
-        if self.warm_attempts.remove(&task).is_some() {
-            context.delete(keys::warm_attempt(account, task));
-        }
-        if self.ran_in.remove(&task).is_some() {
-            context.delete(keys::ran_in(account, task));
-        }
     }
 }
 

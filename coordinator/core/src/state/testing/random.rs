@@ -6,13 +6,13 @@ mod resources;
 mod scaling;
 mod start_conditions;
 
-use crate::state::accounts::audit::{AuditActor, AuditedChange};
 use crate::state::cluster_version::{self, VersionSupportReport};
 use crate::state::command::{
     Action, AdmissionRequest, Command, CursorKey, FirstTasks, JobWithTasks, PackageChange,
     Precondition, ReplacementMode, ScheduleOperation, SteppedRange, TaskAdd, TaskArray, TokenClaim,
 };
 use crate::state::invariants::InvariantChecker;
+use crate::state::subjects::accounts::audit::{AuditActor, AuditedChange};
 use crate::state::testing::*;
 use crate::state::{
     Cluster, ClusterSettings, ClusterVersion, MemberRecord, NodeOrder, TaskPlace, TaskRecord,

@@ -5,9 +5,8 @@ use crate::leader::scaling::sample_commands;
 use crate::state::command::{Action, Precondition};
 use crate::state::persistence::keys;
 use crate::state::persistence::keys::StoreTable;
-use crate::state::pools::autoscale::{
-    PoolCounts, ScalingChange, ScalingError, ScalingRun, TaskSums,
-};
+use crate::state::pools::autoscale::TaskSums;
+use crate::state::subjects::pools::scaling::{PoolCounts, ScalingChange, ScalingError, ScalingRun};
 use crate::state::testing::*;
 use crate::state::{RefusalCode as Code, Reply, TaskPlace};
 use lote_types::model::*;

@@ -2,7 +2,8 @@
 //! join.
 
 use crate::state::command::{Action, AdmissionRequest, TokenClaim};
-use crate::state::members::{COORDINATORS_MAX, TOKEN_RETENTION_MS, TOKENS_MAX};
+use crate::state::members::COORDINATORS_MAX;
+use crate::state::subjects::members::join_tokens::{TOKEN_RETENTION_MS, TOKENS_MAX};
 use crate::state::testing::*;
 use crate::state::{
     ClusterSettings, CommandOutcome, HostState, MembershipCode, RefusalCode, ReplacementMode,

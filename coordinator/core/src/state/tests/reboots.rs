@@ -1,6 +1,6 @@
 //! Reboots of machines, and the history of hosts.
 
-use crate::state::members::worker_history::HISTORY_MAX;
+use crate::state::subjects::hosts::history::HISTORY_MAX;
 use crate::state::testing::*;
 use crate::state::{Action, Reply};
 use lote_types::model::{

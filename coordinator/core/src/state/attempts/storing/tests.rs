@@ -1,8 +1,8 @@
 //! Tests tasks that store their results on a machine with one core and one GPU.
 
 use crate::state::invariants::InvariantChecker;
-use crate::state::people::usage_ledger::Day;
 use crate::state::pools::per_machine_pools::SLOTS_MAX;
+use crate::state::records::Day;
 use crate::state::stored_formats::protocols::STORING_PROTOCOL;
 use crate::state::testing::*;
 use crate::state::{Action, ClusterVersion, TaskPlace};

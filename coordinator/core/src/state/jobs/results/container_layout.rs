@@ -14,6 +14,7 @@
 //! The typed values are JSON in the blobs' metadata, because the format of a blob's row is frozen.
 
 use crate::state::Precondition;
+use crate::state::blobs::owners::CONTAINER_PREFIX;
 use crate::state::blobs::{BlobAction, BlobContainer, BlobRecord, Headers};
 use lote_types::content::Manifest;
 use lote_types::model::{JobId, JobKey, Owner, TaskId, Timestamp};
@@ -22,8 +23,6 @@ use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The name prefix of the hidden containers that hold results.
-pub const CONTAINER_PREFIX: &str = "#results";
 pub(super) const RESULT_PREFIX: &str = "result/";
 pub(super) const WAITING_PREFIX: &str = "waiting/";
 pub(super) const NOTED_PREFIX: &str = "noted/";

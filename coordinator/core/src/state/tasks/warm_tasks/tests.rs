@@ -212,8 +212,10 @@ fn deleting_the_job_leaves_nothing_behind() {
     rig.check();
 
     let cluster = rig.w.reload();
-    assert!(cluster.warm_attempts.is_empty() && cluster.ran_in.is_empty());
-    assert!(cluster.cursors.is_empty() && cluster.deadlines.is_empty());
+    let mut task_keys = (1..=cluster.counters.last_task().0).map(TaskKey);
+    assert!(task_keys.all(|key| cluster.tasks.ran_in(key).is_none()));
+    assert_eq!(cluster.tasks.check_attempts(), Ok(()));
+    assert_eq!((cluster.cursors().count(), cluster.deadlines().count()), (0, 0));
 }
 
 #[test]

@@ -2,9 +2,9 @@
 //! failure output).
 
 use super::{Op, attempts, outcome};
-use crate::state::accounts::access_tokens::{AccessChange, AccessToken, Rights};
 use crate::state::command::Action;
-use crate::state::people::recent_usage::FairShareRules;
+use crate::state::subjects::accounts::access::{AccessChange, AccessToken, Rights};
+use crate::state::subjects::usage::decay::FairShareRules;
 use crate::state::testing::capacity;
 use lote_types::model::{
     AttemptOutcome, ExtraProperties, HostCapacity, JobId, Machine, NodeKey, ReportedAttemptDetails,

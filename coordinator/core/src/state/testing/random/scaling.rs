@@ -4,7 +4,7 @@ use super::{OPTIONS, pick};
 use crate::autoscale::Targets;
 use crate::state::Cluster;
 use crate::state::command::{Action, Precondition};
-use crate::state::pools::autoscale::{PoolCounts, ScalingChange, ScalingRun};
+use crate::state::subjects::pools::scaling::{PoolCounts, ScalingChange, ScalingRun};
 use crate::state::testing::ACCOUNT;
 use lote_types::model::*;
 

@@ -222,7 +222,7 @@ fn id_from_bytes(name: &[u8]) -> Option<TaskId> {
 
 /// Tasks sorted by name, ignoring case.
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct TaskNameIndex {
+pub struct TaskNameIndex {
     /// The names that sort before all other blocks.
     first_block: NameBlock,
     /// The remaining blocks. A block's map key is <= its first name, and > every name in the

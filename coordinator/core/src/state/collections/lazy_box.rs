@@ -52,7 +52,7 @@ impl<T: ConstEmpty + fmt::Debug> fmt::Debug for LazyBox<T> {
 
 #[cfg(test)]
 mod tests {
-    use crate::state::index::IndexedJob;
+    use crate::state::subjects::jobs::indexed_job::IndexedJob;
     use crate::state::testing::World;
 
     #[test]
@@ -66,7 +66,7 @@ mod tests {
         w.exit(node, attempt, 0);
         w.terminate("j").unwrap();
         for cluster in [&w.cluster, &w.reload()] {
-            let job = &cluster.jobs[&key];
+            let job = cluster.jobs.get(&key).unwrap();
             assert!(
                 job.dependencies.0.is_none()
                     && job.superseded.0.is_none()

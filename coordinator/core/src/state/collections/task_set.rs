@@ -1,7 +1,7 @@
 //! A sparse bit set of tasks, used for a job's ready tasks and a node's tasks. Keys are sequential,
 //! so neighbours share a 64-bit word. New tasks are added at the back, and assigned from the front.
 
-use crate::state::index::ConstEmpty;
+use super::lazy_box::ConstEmpty;
 use lote_types::model::TaskKey;
 use std::collections::{VecDeque, vec_deque};
 use std::fmt;
@@ -68,6 +68,14 @@ impl TaskBitSet {
         // Free the buffer, because every ended job keeps several empty sets.
         if self.words.is_empty() {
             self.words = VecDeque::new();
+        }
+    }
+
+    pub(in crate::state) fn set_membership(&mut self, task: TaskKey, is_member: bool) {
+        if is_member {
+            self.insert(task);
+        } else {
+            self.remove(task);
         }
     }
 

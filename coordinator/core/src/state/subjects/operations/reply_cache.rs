@@ -8,7 +8,7 @@
 //! remembered ([`Action::is_repeatable`]): they are the bulk of the traffic, and a repeat may get a
 //! different reply (a report that already arrived is then refused as outdated).
 
-use super::apply_context::ApplyContext;
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{Action, Command, IdempotencyKey, TaskAdd};
 use crate::state::persistence::keys;
@@ -66,7 +66,7 @@ impl Action {
 
 /// A command's reply, in the compact form that is stored for retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) enum CompactReply {
+pub enum CompactReply {
     Whole(Reply),
     /// The reply to `TasksAdd`, without the task ids, which the retried command supplies. Accepted
     /// tasks' ETags count up from `first`.
@@ -77,14 +77,14 @@ pub(in crate::state) enum CompactReply {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::state) struct RememberedReply {
+pub struct RememberedReply {
     key: IdempotencyKey,
     at: Timestamp,
     answer: CompactReply,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct ReplyCache {
+pub struct ReplyCache {
     /// The remembered replies, oldest first.
     in_order: VecDeque<(u64, (IdempotencyKey, Timestamp, u64))>,
     by_key: BTreeMap<IdempotencyKey, (u64, CompactReply)>,

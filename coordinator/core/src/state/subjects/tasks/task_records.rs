@@ -38,7 +38,7 @@ impl Clone for OpenedGroups {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct TaskRecords {
+pub struct TaskRecords {
     unpacked: DenseMap<TaskKey, TaskRecord>,
     packed: DenseMap<PackGroup, PackedTasks>,
     packed_tasks: usize,
