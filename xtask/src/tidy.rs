@@ -7,6 +7,7 @@
 mod import_cycles;
 mod manual;
 mod races;
+mod state_subjects;
 
 use crate::ignored;
 use crate::sources::{SourceFile, read_all};
@@ -74,6 +75,7 @@ pub fn check() -> Result<()> {
         check_citations,
         check_dependencies,
         import_cycles::check,
+        state_subjects::check,
         manual::check_links,
         manual::check_wording,
         manual::check_line_widths,

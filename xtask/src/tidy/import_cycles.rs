@@ -46,10 +46,10 @@ fn reaches(graph: &ImportGraph, start: &Segments, goal: &Segments) -> bool {
 }
 
 /// The modules of one crate, with the paths that each mentions.
-struct Modules(BTreeMap<Segments, Vec<Segments>>);
+pub(super) struct Modules(BTreeMap<Segments, Vec<Segments>>);
 
 impl Modules {
-    fn read(files: &[SourceFile], source_dir: &str) -> Self {
+    pub(super) fn read(files: &[SourceFile], source_dir: &str) -> Self {
         let modules = files.iter().filter_map(|file| {
             let name = file.path.strip_prefix(source_dir)?.strip_suffix(".rs")?;
             let module: Segments = name.split('/').map(str::to_owned).collect();
@@ -59,10 +59,17 @@ impl Modules {
         Self(modules.collect())
     }
 
+    /// Each module, with the modules of this crate from which it imports.
+    pub(super) fn imports(&self) -> impl Iterator<Item = (&Segments, BTreeSet<Segments>)> {
+        self.0.iter().map(|(module, paths)| {
+            (module, paths.iter().filter_map(|path| self.defining_module(module, path)).collect())
+        })
+    }
+
     fn import_graph(&self) -> ImportGraph {
         let mut graph = ImportGraph::new();
-        for (module, paths) in &self.0 {
-            for target in paths.iter().filter_map(|path| self.defining_module(module, path)) {
+        for (module, targets) in self.imports() {
+            for target in targets {
                 let first_difference = module.iter().zip(&target).position(|(a, b)| a != b);
                 if let Some(depth) = first_difference {
                     let siblings = graph.entry(module[..=depth].to_vec()).or_default();
