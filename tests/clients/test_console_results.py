@@ -88,6 +88,36 @@ def test_pictures_are_a_sheet_with_gaps(farm, visit):
     assert html.headers["content-type"] == "text/plain; charset=utf-8"
 
 
+def test_a_preview_reads_a_table_as_a_sweep_does(farm, visit, tmp_path):
+    (tmp_path / "quoted.tsv").write_text('id\tname\r\n1\t"Hi" she said\r\n2\t5" disk\r\n')
+    (tmp_path / "stray.tsv").write_text('id\tname\tsize\n1\t"big\t7\n2\tsmall\t8\n3\t5" disk\t9\n')
+    (tmp_path / "noted.csv").write_text("# made by tool; seed 3\nid,name\n1,a\n")
+    submit(farm, "tables", "1-1", f"cp {tmp_path}/*sv .")
+    ended(farm, "tables")
+    page = visit(link(farm))
+
+    def preview(name: str):
+        settled(page, "/jobs/tables?view=results").get_by_role("link", name=name).first.click()
+        return page.locator("#file")
+
+    playwright.expect(preview("quoted.tsv").locator("td")).to_have_text(["1", '"Hi" she said', "2", '5" disk'])
+    playwright.expect(preview("noted.csv").locator("td")).to_have_text(["id", "name", "1", "a"])
+    playwright.expect(preview("stray.tsv")).to_contain_text("line 2 has a quote that is not closed on that line")
+    playwright.expect(page.locator("#file pre")).to_contain_text("2\tsmall\t8")
+
+
+def test_a_long_error_name_is_not_broken_in_the_table_of_failures(farm, visit, tmp_path):
+    inputs = tmp_path / "inputs"
+    inputs.write_text("".join(f"samples/experiment-{number}/{'x' * 40}.fastq.gz\n" for number in range(4)))
+    line = "echo 'FileNotFoundError: no such file' >&2; false {}"
+    farm.lote("submit", "--pool", "farm", "--id", "unfound", "--each", str(inputs), "--shell", line)
+    ended(farm, "unfound")
+
+    reason = settled(visit(link(farm)), "/jobs/unfound").locator("#failures td.line a")
+    playwright.expect(reason).to_contain_text("FileNotFoundError")
+    assert reason.evaluate("(link) => link.getClientRects().length") == 1
+
+
 def test_everything_is_one_zip(farm, visit):
     page = visit(link(farm))
     settled(page, "/jobs/frames?view=results")

@@ -95,6 +95,7 @@ def test_the_same_files_as_with_gnu_parallel(lote, tmp_path, ours, theirs):
         ("id,rate\n1,0,5\n", "{rate}", None, "has 3 columns, but line 1 has 2"),
         ("id,id\n1,2\n", "{id}", None, "several columns"),
         ('id,file\n1,"a\n2,b\n', "{id}", None, "line 2 has a quote that is not closed"),
+        ('id\tname\n1\t"big\n2\t5"\n', "{id}", None, "would merge several rows"),
     ],
 )
 def test_tables_as_people_save_them(lote, text, words, printed, said):

@@ -4,7 +4,7 @@
 mod comments;
 mod detect_layout;
 
-pub use detect_layout::InputTable;
+pub use detect_layout::{InputTable, split_for_preview};
 
 use crate::templates::explain_missing_column;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -20,6 +20,8 @@ const SAMPLE_LINES: usize = 100;
 const QUOTED_MAX: usize = 60;
 const SECTION_REMARK: &str = "looks like the heading of another section, but it and the rows below \
                               it run as tasks; remove the other sections from the file";
+const QUOTING_ADVICE: &str =
+    "if it is part of a value, double it and put the cell in quotes, as in \"5\"\" disk\"";
 const COMMON_COLUMN_NAMES: [&str; 8] =
     ["id", "name", "sample", "file", "filename", "path", "input", "url"];
 
@@ -50,6 +52,8 @@ struct InputRow {
     /// The columns and texts of cells like `"Hi" she said`, which lose their quotes when they are
     /// read as CSV.
     half_quoted: Vec<(usize, String)>,
+    /// Whether a quote that belongs to a value has merged several lines into this row.
+    has_stray_quote: bool,
 }
 
 impl InputRow {
@@ -68,6 +72,12 @@ impl InputRow {
         let is_word =
             |name: &str| name.chars().all(|letter| letter.is_alphabetic() || letter == '_');
         self.filled_width() == 1 && name.is_some_and(is_word)
+    }
+
+    fn restore_quotes(&mut self) {
+        for (column, cell) in self.half_quoted.drain(..) {
+            self.cells[column] = cell;
+        }
     }
 
     fn filled_width(&self) -> usize {
@@ -92,6 +102,7 @@ pub fn parse(
                 line,
                 cells: vec![text.to_owned()],
                 half_quoted: Vec::new(),
+                has_stray_quote: false,
             })
             .collect(),
     };
@@ -121,15 +132,22 @@ fn unescape_separator<'a>(given: &'a str, text: &str) -> &'a str {
 
 fn split_rows(text: &str, separator: &str) -> anyhow::Result<Vec<InputRow>> {
     let mut rows = split_with_sentinel(text, separator)?;
-    match rows.pop().filter(|last| last.cells != ["", ""]) {
-        Some(InputRow { line, .. }) => {
-            bail!(
-                "line {line} has a quote that is not closed; inside a quoted cell, write a quote \
-                 as \"\""
-            )
-        }
-        None => Ok(rows),
+    if let Some(InputRow { line, .. }) = rows.pop().filter(|last| last.cells != ["", ""]) {
+        bail!("line {line} has a quote that is not closed; {QUOTING_ADVICE}");
     }
+
+    refuse_merged_rows(&rows)?;
+    Ok(rows)
+}
+
+fn refuse_merged_rows(rows: &[InputRow]) -> anyhow::Result<()> {
+    let Some(InputRow { line, .. }) = rows.iter().find(|row| row.has_stray_quote) else {
+        return Ok(());
+    };
+    bail!(
+        "line {line} has a quote that is not closed on that line, and would merge several rows; \
+         {QUOTING_ADVICE}"
+    )
 }
 
 /// Splits the text, and appends a row of two empty cells. The parser accepts an unclosed quote,
@@ -145,8 +163,8 @@ fn split_with_sentinel(text: &str, separator: &str) -> anyhow::Result<Vec<InputR
         .from_reader(text.as_bytes());
 
     let mut rows = Vec::new();
-    for record in reader.records() {
-        let record = record?;
+    let mut record = csv::StringRecord::new();
+    while reader.read_record(&mut record)? {
         let start = record
             .position()
             .context("internal error: the CSV parser reported no position for a row")?;
@@ -156,9 +174,26 @@ fn split_with_sentinel(text: &str, separator: &str) -> anyhow::Result<Vec<InputR
         let cells: Vec<String> = record.iter().map(|cell| cell.replace('\0', separator)).collect();
         let half_quoted =
             find_half_quoted(rest[empty_lines..].lines().next().unwrap_or_default(), cells.len());
-        rows.push(InputRow { line: start.line() + empty_lines as u64, cells, half_quoted });
+
+        let source = &text[start.byte() as usize..reader.position().byte() as usize];
+        let has_stray_quote = record.iter().any(|cell| merges_rows(cell, source, separator));
+        let line = start.line() + empty_lines as u64;
+        rows.push(InputRow { line, cells, half_quoted, has_stray_quote });
     }
     Ok(rows)
+}
+
+/// Whether a cell has several lines only because two values contain quotes. `source` is the text of
+/// its row.
+fn merges_rows(cell: &str, source: &str, separator: &str) -> bool {
+    if !cell.contains('\n') {
+        return false;
+    }
+
+    // Most programs write TSV without quoting, and a value hardly ever has a tab.
+    let spans_columns = separator == "\t" && cell.contains('\0');
+    let is_quoted = |value: &str| source.contains(&format!("\"{}\"", value.replace('"', "\"\"")));
+    spans_columns || !(is_quoted(cell) || is_quoted(cell.trim_end_matches(' ')))
 }
 
 /// See [`InputRow::half_quoted`]. A line with separators inside its cells is real CSV, and has

@@ -5,8 +5,8 @@
 
 use super::comments::{begins_with_hash, has_comment_prefix, skip_comments};
 use super::{
-    Header, InputRow, SAMPLE_LINES, check_values, count_titles, split_rows, split_with_sentinel,
-    suggest_separator, unescape_separator,
+    Header, InputRow, SAMPLE_LINES, check_values, count_titles, refuse_merged_rows, split_rows,
+    split_with_sentinel, suggest_separator, unescape_separator,
 };
 use crate::column_names;
 use crate::templates::explain_missing_column;
@@ -45,12 +45,7 @@ impl InputTable {
         let mut rows = split_rows(text, separator)?;
         rows.retain(|row| row.filled_width() > 0);
         ensure!(!rows.is_empty(), "the file has no lines");
-
-        for row in &mut rows {
-            for (column, cell) in row.half_quoted.drain(..) {
-                row.cells[column] = cell;
-            }
-        }
+        rows.iter_mut().for_each(InputRow::restore_quotes);
 
         let mut warnings = Vec::new();
         let header_rows = count_header_rows(
@@ -106,6 +101,32 @@ impl InputTable {
         warnings.dedup();
         Ok(InputTable { names, rows: rows.into_iter().map(|row| row.cells).collect(), warnings })
     }
+}
+
+/// The cells of all rows as [`InputTable::parse`] reads them, including titles and comments.
+/// `is_cut` says that the text is only the beginning of a file, whose last row is then left out.
+pub fn split_for_preview(
+    text: &str,
+    separator: Option<&str>,
+    is_cut: bool,
+) -> anyhow::Result<Vec<Vec<String>>> {
+    let (declared, text) = take_declared_separator(text);
+    let separator = separator.or(declared).unwrap_or_else(|| find_separator(text, &[]));
+
+    let mut rows = if is_cut {
+        let whole_lines = text.rsplit_once('\n').map_or(text, |(whole, _)| whole);
+        let mut rows = split_with_sentinel(whole_lines, separator)?;
+        // This is the sentinel, or a row whose quoted cell continues after the cut.
+        rows.pop();
+        refuse_merged_rows(&rows)?;
+        rows
+    } else {
+        split_rows(text, separator)?
+    };
+
+    rows.retain(|row| row.filled_width() > 0);
+    rows.iter_mut().for_each(InputRow::restore_quotes);
+    Ok(rows.into_iter().map(|row| row.cells).collect())
 }
 
 /// Splits off Excel's first line `sep=;`. Its line end stays, so that the other lines keep their
@@ -216,4 +237,54 @@ fn count_header_rows(
     );
     warnings.push(format!("{} is taken as data; --header skips it", first.describe()));
     Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The rows with `|` between their cells, or the refusal. Asserts that both readers agree.
+    fn read(text: &str) -> Result<Vec<String>, String> {
+        let table = InputTable::parse(text, None, Some(Header::Lines(0)), &[]);
+        let [for_tasks, for_preview] =
+            [table.map(|table| table.rows), split_for_preview(text, None, false)]
+                .map(|rows| rows.map_err(|error| error.to_string()));
+
+        assert_eq!(for_tasks, for_preview, "{text:?}");
+        Ok(for_tasks?.iter().map(|cells| cells.join("|")).collect())
+    }
+
+    #[test]
+    fn a_preview_has_the_cells_that_tasks_get() {
+        for (text, rows) in [
+            ("a,b\n1,\"x, \"\"y\"\"\"\n", ["a|b", "1|x, \"y\""]),
+            ("a;b\n1,5;\"two\n\"\"lines\"\"\"", ["a|b", "1,5|two\n\"lines\""]),
+            ("a,b\n\"two, long\nlines\" ,1", ["a|b", "two, long\nlines |1"]),
+            ("a\tb\n\"two\nlines\"\t\"one\ttab\"", ["a|b", "two\nlines|one\ttab"]),
+            ("(x,y,z)\tb\n5\" disk\t", ["(x,y,z)|b", "5\" disk|"]),
+            ("a\tb\n\n\"Hi\" she said\t1", ["a|b", "\"Hi\" she said|1"]),
+            ("sep=;\na;b,c,d\n1;2,3,4", ["a|b,c,d", "1|2,3,4"]),
+        ] {
+            assert_eq!(read(text).unwrap(), rows);
+        }
+    }
+
+    #[test]
+    fn a_stray_quote_merges_no_rows() {
+        for text in [
+            "id\tname\tsize\n1\t\"big\t7\n2\tb\t8\n3\tc\t9\n",
+            "id\tname\tsize\n1\t\"big\t7\n2\tb\t8\n3\t5\" disk\t9\n",
+            "id\tname\tsize\n1\t\"big\t7\n2\tb\t8\n3\t5\"\t9\n",
+            "id,name,size\n1,\"big,7\n2,b,8\n3,\"c\",9\n",
+        ] {
+            assert!(read(text).unwrap_err().starts_with("line 2 has a quote"), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_cut_is_no_stray_quote() {
+        for text in ["a,b\n1,2\n3,\"two\nli", "a,b\n1,2\n3,"] {
+            assert_eq!(split_for_preview(text, None, true).unwrap(), [["a", "b"], ["1", "2"]]);
+        }
+    }
 }

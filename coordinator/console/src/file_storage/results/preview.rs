@@ -8,6 +8,7 @@ use actix_web::http::{StatusCode, header};
 use bytes::{Bytes, BytesMut};
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use futures::StreamExt;
+use lote_sweeps::table::split_for_preview;
 use lote_types::format::size;
 use maud::{Markup, html};
 use std::io;
@@ -162,21 +163,16 @@ pub async fn render(request: &PageRequest, file: &ResultFile) -> Markup {
 
 fn text(file: &ResultFile, text: &str) -> Markup {
     let is_truncated = file.length > PREVIEW_BYTES_MAX;
-    let separator = table_separator(&file.path, text);
-    let rows: Vec<csv::StringRecord> = match separator {
-        // The last row of a truncated table is incomplete.
-        Some(separator) if is_truncated => {
-            parse_table(text.rsplit_once('\n').map_or(text, |(whole, _)| whole), separator)
-                .collect()
-        }
-        Some(separator) => parse_table(text, separator).collect(),
-        None => Vec::new(),
-    };
+    let table = read_table(&file.path, text, is_truncated);
+    let rows = table.as_deref().unwrap_or_default();
     let is_table_truncated =
         rows.len() > 1 + ROWS_MAX || rows.iter().any(|row| row.len() > COLUMNS_MAX);
 
     html! {
-        @if let [head, rest @ ..] = &rows[..] {
+        @if let Err(reason) = &table {
+            p.note { "The file cannot be read as a table, because " (reason) "." }
+        }
+        @if let [head, rest @ ..] = rows {
             div.scrolled tabindex="0" role="group" aria-label=(file.name()) {
                 table.data {
                     thead { tr { @for cell in head.iter().take(COLUMNS_MAX) { th { (cell) } } } }
@@ -194,25 +190,27 @@ fn text(file: &ResultFile, text: &str) -> Markup {
     }
 }
 
-/// `None` if the file is no table. Spreadsheets also write CSV with semicolons or tabs, so the
-/// separator that finds the most columns in the first row counts. A comment does not show it.
-fn table_separator(path: &str, text: &str) -> Option<u8> {
-    let is_comment = |row: &csv::StringRecord| row.get(0).is_some_and(|cell| cell.starts_with('#'));
-    let column_count = |separator: &u8| {
-        parse_table(text, *separator).find(|row| !is_comment(row)).map(|row| row.len())
+/// The rows as `--table` reads them, or its reason for refusing the file. A file that is not named
+/// like a table has no rows.
+fn read_table(path: &str, text: &str, is_truncated: bool) -> Result<Vec<Vec<String>>, String> {
+    let extension = path.rsplit_once('.').map(|(_, extension)| extension.to_lowercase());
+    let is_tsv = match extension.as_deref() {
+        Some("tsv") => true,
+        Some("csv") => false,
+        _ => return Ok(Vec::new()),
     };
-    match path.rsplit_once('.')?.1.to_lowercase().as_str() {
-        "tsv" => Some(b'\t'),
-        "csv" => [b'\t', b';', b','].into_iter().max_by_key(column_count),
-        _ => None,
-    }
-}
 
-fn parse_table(text: &str, separator: u8) -> impl Iterator<Item = csv::StringRecord> {
-    let mut builder = csv::ReaderBuilder::new();
-    builder.delimiter(separator).has_headers(false).flexible(true);
-    // Rows of any length, read from valid UTF-8 in memory, cause no errors.
-    builder.from_reader(text.as_bytes()).into_records().map_while(Result::ok)
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let split = |separator| {
+        split_for_preview(&text, separator, is_truncated).map_err(|error| error.to_string())
+    };
+
+    // `--table` learns from the command's names that a file has one column, whose commas are text.
+    let rows = split(None)?;
+    if is_tsv && rows.first().is_some_and(|header| header.len() == 1) {
+        return split(Some("\t"));
+    }
+    Ok(rows)
 }
 
 #[cfg(test)]
@@ -243,8 +241,8 @@ mod tests {
     fn a_table_has_cells() {
         let cells = |path: &str, bytes: &[u8]| {
             let (text, ..) = UTF_8.decode(bytes);
-            let rows = parse_table(&text, table_separator(path, &text).unwrap());
-            rows.map(|row| Vec::from_iter(&row).join("|")).collect::<Vec<_>>()
+            let rows = read_table(path, &text, false).unwrap();
+            rows.iter().map(|row| row.join("|")).collect::<Vec<_>>()
         };
         assert_eq!(cells("a.csv", b"a,b\r\n1,\"x, \"\"y\"\"\"\n"), ["a|b", "1|x, \"y\""]);
         assert_eq!(cells("a.CSV", b"a;b\n1,5;\"two\nlines\""), ["a|b", "1,5|two\nlines"]);
@@ -252,6 +250,7 @@ mod tests {
         assert_eq!(cells("a.tsv", b"(x,y,z)\tb\n5\" disk\t"), ["(x,y,z)|b", "5\" disk|"]);
         assert_eq!(cells("a.csv", b"# by tool; seed 3\na,b"), ["# by tool; seed 3", "a|b"]);
         assert!(cells("a.csv", b"").is_empty());
-        assert_eq!(table_separator("a.txt", "a,b"), None);
+        assert_eq!(cells("a.tsv", b"name\rDoe, Jane"), ["name", "Doe, Jane"]);
+        assert!(cells("a.txt", b"a,b").is_empty());
     }
 }
