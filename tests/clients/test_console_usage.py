@@ -19,6 +19,10 @@ from raw import RawBatch
 pytest.importorskip("playwright.sync_api")
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]
 
+#: Whether the chart of a pool's nodes has usable ones at that time. It has two columns a minute.
+IS_USABLE_MINUTES_AGO = """(minutes) => [...document.querySelectorAll('#history path.who-1')]
+    .some((area) => area.isPointInFill(new DOMPoint(120 - 2 * minutes, 999)))"""
+
 
 @pytest.fixture
 def shared(own_cluster, tmp_path, gate):
@@ -95,6 +99,26 @@ def test_machines_and_jobs_that_need_a_person(shared, visit):
     assert 0 < load["memoryUsedMiB"] < load["memoryMiB"] and 0 <= load["cpuPercent"] <= 100, load
     metrics = operator.send("GET", "/metrics", sign=False).body.decode()
     assert re.search(r'lote_host_used_ratio\{host="1",resource="disk"\} [01]\.\d', metrics), metrics
+
+
+def test_an_outage_is_a_gap_in_the_charts(members, gate, visit, monkeypatch):
+    members.found()
+    members.worker("w1", "--join", members.token())
+    at = ("--data-dir", str(members.data("c1")))
+    members.ok("pool", "create", "p", "--nodes", "1", "--wait", *at)
+    members.ok("job", "submit", "--pool", "p", "--id", "long", *at, "--", *gate.words)
+    wait_for("the task", lambda: json.loads(members.ok("show", "long", "--output", "json", *at))["running"])
+
+    members.kill("c1")
+    monkeypatch.setenv("LOTE_TEST_WALL_CLOCK_OFFSET_MS", str(12 * 60_000))
+    members.coordinator("c1")
+    members.ok("pool", "create", "later", "--nodes", "0", *at)
+
+    page = settled(visit(members.operate("console", "--print", at="c1")["link"]), "/usage?over=hour")
+    # The last row but one covers five minutes of the outage.
+    expect(page.locator("#over-time details tbody tr").nth(-2).locator("td")).to_have_text(["0"], timeout=30_000)
+    expect(settled(page, "/pools/p").locator("#history")).to_contain_text("Nodes", timeout=30_000)
+    assert page.evaluate(IS_USABLE_MINUTES_AGO, 6) is False
 
 
 def test_each_coordinator_shows_the_same_also_after_the_leader_is_lost(members, gate):

@@ -28,6 +28,7 @@ mod index;
 pub mod invariants;
 pub mod jobs;
 pub mod members;
+mod outage_samples;
 pub mod people;
 pub mod persistence;
 pub mod planner_view;

@@ -295,6 +295,7 @@ impl Cluster {
         if has_leapt {
             self.record_leap(&mut context, previous_clock);
         }
+        self.sample_outage(&mut context, previous_clock);
 
         if let Some(reply) = self.reply_cache.find(command, self.version()) {
             batch.put_counters(&self.meta);

@@ -91,7 +91,8 @@ impl ClusterVersion {
     /// Adds: a task in a real folder waits for its lost machine, workers with one owner, warm tasks,
     /// observed stages, and access tokens that a restore suspends.
     pub const V19: ClusterVersion = ClusterVersion(19);
-    /// Adds: a success whose files a power cut may have lost counts as a failure.
+    /// Adds: a success whose files a power cut may have lost counts as a failure, and samples
+    /// that show an outage.
     pub const V20: ClusterVersion = ClusterVersion(20);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.

@@ -2,11 +2,13 @@
 //!
 //! The first task start or end in a minute takes a sample of the state just before that change. The
 //! sample is therefore valid for every full minute since the previous sample, and nothing is
-//! written while nothing changes.
+//! written while nothing changes. An outage gets an empty sample (`state/outage_samples.rs`).
 
 use super::recent_usage::RecentUsage;
 use super::{ComputeAmount, Person};
+use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
+use crate::state::persistence::keys;
 use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -111,6 +113,30 @@ impl Cluster {
         }
     }
 
+    /// Records that nothing was measured since `begin`, for up to `accounts_max` accounts that have
+    /// running tasks.
+    pub(in crate::state) fn interrupt_usage_samples(
+        &mut self,
+        context: &mut ApplyContext,
+        begin: Timestamp,
+        accounts_max: usize,
+    ) {
+        let is_running = |recent: &RecentUsage| recent.running.amount != ComputeAmount::default();
+        let accounts = self.accounts.iter_mut();
+        let busy = accounts.filter(|(_, account)| account.recent_usage.values().any(is_running));
+
+        let nobody = BTreeMap::new();
+        for (id, account) in busy.take(accounts_max) {
+            for (at, people) in [(begin, &account.recent_usage), (context.now, &nobody)] {
+                account.samples.record(at, people);
+                if let Some(sample) = account.samples.take_unwritten() {
+                    context.spend();
+                    context.put(keys::sample(*id, sample.position()), sample);
+                }
+            }
+        }
+    }
+
     /// Returns the account's usage history up to `now`.
     pub fn usage_by_minute(&self, account: AccountId, now: Timestamp) -> UsageByMinute {
         let Some(account) = self.accounts.get(&account) else { return UsageByMinute::default() };
@@ -144,8 +170,17 @@ impl UsageByMinute {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::Action;
     use crate::state::testing::*;
     use lote_types::model::Resources;
+
+    /// Lets time pass in a cluster whose leader takes its samples.
+    fn run_for_minutes(w: &mut World, minutes: u32) {
+        for _ in 0..minutes {
+            w.pass_ms(MINUTE_MS);
+            w.ok(Action::PoolsSampled { samples: Vec::new() });
+        }
+    }
 
     /// Each user's millicores at `minute`.
     fn at(w: &World, minute: u32) -> Option<Vec<(Option<String>, u64)>> {
@@ -172,10 +207,10 @@ mod tests {
         let first = w.task_named("anna", "0").key;
         let second = w.task_named("ben", "0").key;
         let first = w.run(node, first);
-        w.pass_ms(10 * MINUTE_MS);
+        run_for_minutes(&mut w, 10);
         w.run(node, second);
         let rows = w.rows.len();
-        w.pass_ms(5 * MINUTE_MS);
+        run_for_minutes(&mut w, 5);
         w.exit(node, first, 0);
         let anna = vec![(Some("anna".to_owned()), 1_000)];
         let both = vec![anna[0].clone(), (Some("ben".to_owned()), 1_000)];
@@ -212,7 +247,7 @@ mod tests {
         assert_eq!(w.reload().digest(), w.cluster.digest());
         // Nothing changes for three days, so one sample covers all of them.
         let attempt = begin(&mut w);
-        w.pass_ms(3 * u64::from(RETENTION_MINUTES) * MINUTE_MS);
+        run_for_minutes(&mut w, 3 * RETENTION_MINUTES);
         w.exit(node, attempt, 0);
         let yesterday = minute(w.now) - RETENTION_MINUTES;
         assert_eq!(at(&w, yesterday).map(|people| people.len()), Some(1));

@@ -12,6 +12,7 @@
 //! From version 18, a pool without a formula gets a sample only when its counts have changed, so
 //! that an idle cluster writes nothing. The omitted samples are filled in when they are read.
 //! From version 19, no sample is omitted while tasks run, so a gap then means an outage.
+//! `state/outage_samples.rs` covers the outages that follow a sample without running tasks.
 
 use crate::autoscale::{FormulaOutcome, SAMPLE_INTERVAL_MS, SampleSource, SampledMetric, Targets};
 use crate::state::applying::apply_context::ApplyContext;
@@ -295,8 +296,14 @@ impl AutoscaleState {
         }
     }
 
-    fn add_sample(&mut self, context: &mut ApplyContext, pool: &PoolRecord, counts: PoolCounts) {
-        let at = sample_time(context.now);
+    fn add_sample(
+        &mut self,
+        context: &mut ApplyContext,
+        pool: &PoolRecord,
+        time: Timestamp,
+        counts: PoolCounts,
+    ) {
+        let at = sample_time(time);
         if self.last_sample().is_some_and(|(last, _)| *last >= at) {
             return;
         }
@@ -330,6 +337,12 @@ impl AutoscaleState {
 }
 
 impl IndexedPool {
+    /// Whether a node runs a task. The leader then proposes every sample of the pool.
+    pub(in crate::state) fn is_busy(&self) -> bool {
+        let running = |is_dedicated| self.counts.count(is_dedicated, NodeState::Running);
+        self.record.state == PoolState::Active && running(true) + running(false) > 0
+    }
+
     /// Whether the pool has a formula, and neither has nodes nor waits for any.
     fn is_asleep(&self) -> bool {
         self.record.state == PoolState::Active
@@ -526,10 +539,34 @@ impl Cluster {
         for (key, counts) in samples.iter().take(POOLS_SAMPLED_MAX) {
             let Some(pool) = self.pools.get_mut(key) else { continue };
             if pool.record.state == PoolState::Active {
-                pool.scaling.add_sample(context, &pool.record, *counts);
+                pool.scaling.add_sample(context, &pool.record, context.now, *counts);
             }
         }
         Ok(CommandOutcome::Done)
+    }
+
+    /// Records that no node was usable after `begin`, for up to `pools_max` pools whose last sample
+    /// would otherwise be repeated.
+    pub(in crate::state) fn interrupt_pool_samples(
+        &mut self,
+        context: &mut ApplyContext,
+        begin: Timestamp,
+        pools_max: usize,
+    ) {
+        let version = context.version;
+        let repeated = self.pools.values_mut().filter_map(|pool| {
+            let (_, last) = *pool.scaling.last_sample()?;
+            let is_repeated = pool.record.state == PoolState::Active
+                && pool.scaling.omits_samples(version)
+                && last.stands_for_later_samples(version);
+            (is_repeated && last.usable > 0).then_some((pool, last))
+        });
+
+        let at = begin.plus_ms(SAMPLE_INTERVAL_MS);
+        for (pool, last) in repeated.take(pools_max) {
+            context.spend();
+            pool.scaling.add_sample(context, &pool.record, at, PoolCounts { usable: 0, ..last });
+        }
     }
 }
 
@@ -560,7 +597,8 @@ impl Cluster {
         self.pools.get(&pool).is_some_and(|pool| {
             let is_unchanged = pool.scaling.last_sample().is_some_and(|(_, last)| last == counts);
             let may_omit = pool.scaling.omits_samples(self.version())
-                && counts.stands_for_later_samples(self.version());
+                && counts.stands_for_later_samples(self.version())
+                && !pool.is_busy();
             !(is_unchanged && may_omit)
         })
     }

@@ -116,3 +116,5 @@ pub const AWAITED_COPIES: ClusterVersion = ClusterVersion::V19;
 
 /// A success whose files a power cut may have lost counts as a failure.
 pub const POWER_CUTS: ClusterVersion = ClusterVersion::V20;
+/// The samples for charts show an outage that interrupted running tasks.
+pub const OUTAGE_SAMPLES: ClusterVersion = ClusterVersion::V20;
