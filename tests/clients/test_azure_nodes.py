@@ -105,6 +105,8 @@ def test_a_failed_start_task_is_named_although_its_node_runs_tasks(own_cluster, 
     for line in [*of_pool, "show j", "job failures j", "inspect task j 1"]:
         assert failure in said(*line.split()), line
     assert "exit code 43" in said("show", "j")
+    for command in ("status", "doctor"):
+        assert "the start task has failed on 1 of the nodes of pool p" in said(command), command
 
 
 def test_the_shared_directory_leaves_the_path_when_a_user_signs_in(lab, tmp_path):

@@ -5,8 +5,15 @@ use crate::report::{CheckOutcome, DoctorCheck, Finding};
 use lote_api::cluster::status::ClusterHealth;
 
 /// These kinds of problem may be intended, or end without an operator.
-const WARNING_KINDS: [&str; 6] =
-    ["few_voters", "behind", "missing_copies", "single_copy", "held_jobs", "stopped_remote"];
+const WARNING_KINDS: [&str; 7] = [
+    "few_voters",
+    "behind",
+    "missing_copies",
+    "single_copy",
+    "held_jobs",
+    "stopped_remote",
+    "failed_start_task",
+];
 
 pub fn check(health: &ClusterHealth, arguments: &DoctorArguments) -> Vec<Finding> {
     if !arguments.only.is_empty() {

@@ -50,7 +50,7 @@ fn cluster_alerts(request: &PageRequest) -> Vec<Alert> {
 
     let to_alert = |problem: health::Problem| {
         let (name, page) = match problem.kind {
-            ProblemKind::UnusableNodes => ("See nodes", "nodes"),
+            ProblemKind::UnusableNodes | ProblemKind::FailedStartTask => ("See nodes", "nodes"),
             ProblemKind::LostFiles => ("See storage", "storage"),
             _ => ("See cluster", "cluster"),
         };

@@ -8,6 +8,14 @@ use lote_types::protocol::host::NodePhase;
 
 /// The states in which a failure keeps a node from running tasks.
 const FAILED_STATES: [NodeState; 2] = [NodeState::StartTaskFailed, NodeState::Unusable];
+/// A node reaches these states after a failed start task only if it has not waited for it.
+const WORKING_STATES: [NodeState; 3] = [NodeState::Idle, NodeState::Running, NodeState::Offline];
+
+/// Whether a node runs tasks although its start task has failed.
+pub(crate) fn ignores_failed_start_task(node: &NodeRecord) -> bool {
+    WORKING_STATES.contains(&node.state)
+        && node.start_task.as_ref().is_some_and(|info| info.failure.is_some())
+}
 
 /// What has failed on a node. A node that does not wait for its start task runs tasks nevertheless.
 pub(crate) fn node_failure(
@@ -27,7 +35,7 @@ pub(crate) fn node_failure(
             failure.or_else(first_error)
         }
         NodeState::Unusable => first_error(),
-        NodeState::Idle | NodeState::Running | NodeState::Offline => Some(format!(
+        _ if ignores_failed_start_task(node) => Some(format!(
             "its start task failed, but the node runs tasks anyway, because the pool does not set \
              waitForSuccess: {}",
             start_failure()?

@@ -14,6 +14,7 @@ pub use self::safety::SafetyRequest;
 
 use self::diagnosis::diagnose;
 use super::status::{StatusSources, StatusViewer};
+use crate::api::native::capacity::node_failures::ignores_failed_start_task;
 use crate::chunks::census::{Evidence, SpareLosses, Ticket, Verdict, Voter, VoterProgress, judge};
 use crate::health::health_exchange::refuses_clients;
 use crate::membership::peer_monitor::PeerPoll;
@@ -58,10 +59,11 @@ pub enum ProblemKind {
     MixedSystems,
     DiskFault,
     OldVersion,
+    FailedStartTask,
 }
 
 impl ProblemKind {
-    pub const ALL: [ProblemKind; 19] = [
+    pub const ALL: [ProblemKind; 20] = [
         ProblemKind::SilentCoordinator,
         ProblemKind::FullDisk,
         ProblemKind::FewVoters,
@@ -81,6 +83,7 @@ impl ProblemKind {
         ProblemKind::MixedSystems,
         ProblemKind::DiskFault,
         ProblemKind::OldVersion,
+        ProblemKind::FailedStartTask,
     ];
 
     pub fn label(self) -> &'static str {
@@ -104,6 +107,7 @@ impl ProblemKind {
             ProblemKind::MixedSystems => "mixed_systems",
             ProblemKind::DiskFault => "disk_fault",
             ProblemKind::OldVersion => "old_version",
+            ProblemKind::FailedStartTask => "failed_start_task",
         }
     }
 
@@ -229,6 +233,9 @@ pub struct HealthInputs {
     /// only summed, in `unusable_elsewhere`.
     unusable_nodes: Vec<(String, usize)>,
     unusable_elsewhere: usize,
+    /// The pools with nodes that run tasks although their start task has failed, and the node
+    /// counts.
+    unprepared_nodes: Vec<(String, usize)>,
     /// The pools in which only some nodes have an operating system of their own.
     mixed_pools: Vec<String>,
     /// A sentence for each part of the cluster that is too old for this build.
@@ -452,6 +459,11 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
                 .map(|pool| (pool.id.to_string(), failed_nodes(pool)))
                 .collect(),
             unusable_elsewhere: others.into_iter().map(failed_nodes).sum(),
+            unprepared_nodes: cluster
+                .all_pools()
+                .filter(|pool| is_visible(pool.account))
+                .filter_map(|pool| count_unprepared_nodes(cluster, pool))
+                .collect(),
             mixed_pools: cluster
                 .all_pools()
                 .filter(|pool| is_visible(pool.account) && cluster.has_mixed_systems(pool))
@@ -479,6 +491,12 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
             is_operator: viewer.is_operator,
         }
     })
+}
+
+fn count_unprepared_nodes(cluster: &Cluster, pool: &PoolRecord) -> Option<(String, usize)> {
+    let nodes = cluster.nodes_of(pool.key, None);
+    let count = nodes.filter(|node| ignores_failed_start_task(node)).count();
+    (count > 0).then(|| (pool.id.to_string(), count))
 }
 
 /// The hosts that are still members of the cluster.

@@ -530,6 +530,14 @@ impl Diagnosis<'_> {
             self.report(ProblemKind::MixedSystems, false, text);
         }
 
+        for (pool, nodes) in &inputs.unprepared_nodes {
+            let text = format!(
+                "the start task has failed on {nodes} of the nodes of pool {pool}, but tasks run \
+                 there anyway (`lote node list {pool}` says why it failed)"
+            );
+            self.report(ProblemKind::FailedStartTask, false, text);
+        }
+
         for (pool, nodes) in &inputs.unusable_nodes {
             let text = format!(
                 "{nodes} of the nodes of pool {pool} cannot be used (see `lote node list {pool}`)"
