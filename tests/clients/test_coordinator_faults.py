@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -86,3 +87,17 @@ def test_commands_move_on_from_a_coordinator_with_a_wrong_clock(members, lote, m
     (members.home / "data").write_text("stored")
     lote("storage", "cp", "data", "lote:box/data")
     assert "taken" in lote("job", "list")
+
+
+def test_a_plan_is_abandoned_when_its_client_has_gone(members, lote):
+    def cpu_ticks() -> int:
+        return int(Path(f"/proc/{members.running['c1'].pid}/stat").read_text().rpartition(")")[2].split()[11])
+
+    members.worker("w", "--join", members.token())
+    before = cpu_ticks()
+    line = f"touch {{}} # {'x ' * 250}"
+    client = members.start("client", "make", "large", "--array", "1-200000", "--store", "{}", line)
+    wait_for("the plan", lambda: cpu_ticks() > before + 100, 60)
+
+    client.send_signal(signal.SIGINT)
+    wait_for("the end of the plan", lambda: "because its client has gone" in members.log("c1"))

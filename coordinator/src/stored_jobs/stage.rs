@@ -26,6 +26,7 @@ use lote_types::model::files::result_stamp::{Digest, Fingerprint, ListId};
 use lote_types::model::{PoolId, Timestamp};
 use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder, StoredJob};
 use std::collections::BTreeSet;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) struct Stage {
     pub recipe: Recipe,
@@ -96,7 +97,8 @@ pub(crate) enum Unchecked {
     Moved,
 }
 
-/// Runs `work` on a thread that may block.
+/// Runs `work` on a thread that may block. The server drops this future when the client's
+/// connection breaks, and `work` then ends at its next [`StageReader::check_wanted`].
 pub(crate) async fn read_stages<T: Send + 'static>(
     engine: &Engine,
     files: &FileStorage,
@@ -107,11 +109,13 @@ pub(crate) async fn read_stages<T: Send + 'static>(
     let chunks = files.chunks.clone();
     let losses = files.losses.get();
     let caller = caller.clone();
+    let abandoned = CancellationToken::new();
+    let _abandon_on_drop = abandoned.clone().drop_guard();
 
     let read = move || {
         let person = engine.read(|cluster| caller.who(cluster).person().cloned());
         let storage = StorageReader { engine: &engine, account: caller.account, person };
-        work(&StageReader { storage, chunks: &chunks, losses: &losses, caller: &caller })
+        work(&StageReader { storage, chunks: &chunks, losses: &losses, caller: &caller, abandoned })
     };
     tokio::task::spawn_blocking(read).await.unwrap_or_else(|_| Err(Code::InternalError.into()))
 }
@@ -122,9 +126,20 @@ pub(crate) struct StageReader<'a> {
     pub chunks: &'a ChunkStore,
     pub losses: &'a LossReport,
     pub caller: &'a BatchCaller,
+    /// Cancelled once nobody waits for the result.
+    pub abandoned: CancellationToken,
 }
 
 impl<'a> StageReader<'a> {
+    /// Fails once nobody waits for the result. Long loops call this for each task of a stage.
+    pub fn check_wanted(&self) -> Result<(), Error> {
+        if self.abandoned.is_cancelled() {
+            tracing::info!("stopped checking a stored job, because its client has gone");
+            return Err(Code::ServerBusy.into());
+        }
+        Ok(())
+    }
+
     /// Reads a stage as it was last submitted.
     pub fn load(&self, id: &StageId) -> Result<Stage, Unchecked> {
         let saved = recipes::load(&self.storage, self.chunks, id)?.ok_or(Unchecked::NoRecipe)?;
@@ -220,7 +235,7 @@ impl<'a> StageReader<'a> {
     }
 
     /// Looks up today's inputs of a recipe. `outdated_lists` replace those of the last saved check.
-    /// Returns `None` if the cluster has lost that check, or its secret.
+    /// Returns `None` if the cluster has lost that check or its secret, or if nobody waits for it.
     pub fn observe(
         &self,
         recipe: Recipe,
@@ -249,6 +264,8 @@ impl<'a> StageReader<'a> {
 
         let mut tasks = Vec::with_capacity(recipe.tasks.len());
         for task in &recipe.tasks {
+            self.check_wanted().ok()?;
+
             let mut today = None;
             if !task.is_unselected
                 && let Ok(inputs) = hasher.hash_inputs(&input_paths(task))

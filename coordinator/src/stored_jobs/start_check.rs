@@ -94,6 +94,7 @@ impl StartChecker {
             chunks: &self.chunks,
             losses: &losses,
             caller: &caller,
+            abandoned: Default::default(),
         };
 
         let stages = reads.direct_stages(&reader);

@@ -135,6 +135,7 @@ fn from_submission(
             tasks: Vec::new(),
         });
         for task in specs.single_tasks(true) {
+            reader.check_wanted()?;
             let command = fingerprinter.hash_command(&task.spec).ok_or(Code::InternalError)?;
             recipe.tasks.push(recipe_task(job, &task.spec, command));
         }
