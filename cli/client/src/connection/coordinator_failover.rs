@@ -30,6 +30,9 @@ const ASSUME_ALIVE_FOR: Duration = Duration::from_secs(2);
 /// How long to wait for a silent coordinator when the request cannot go to another one. Also the
 /// time after which no retry starts.
 pub(crate) const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
+/// After a request has waited that long in vain, further ones fail at once for this time. Otherwise
+/// a command that goes on after a failed lookup would wait twice.
+const ASSUME_SILENT_FOR: Duration = Duration::from_secs(1);
 
 /// Whether a request may be sent again although a coordinator may have received it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,6 +118,8 @@ struct SelectorState {
     /// When the first coordinator in `all` last answered.
     last_answered: Option<Instant>,
     has_ever_answered: bool,
+    /// When a request last gave up on silent coordinators, unless one has answered since.
+    last_gave_up: Option<Instant>,
 }
 
 impl CoordinatorSelector {
@@ -131,6 +136,7 @@ impl CoordinatorSelector {
                 coordinators: all,
                 last_answered: None,
                 has_ever_answered: false,
+                last_gave_up: None,
             }),
         }
     }
@@ -165,6 +171,11 @@ impl CoordinatorSelector {
     where
         F: Future<Output = anyhow::Result<T>>,
     {
+        if self.lock().last_gave_up.is_some_and(|at| at.elapsed() < ASSUME_SILENT_FOR) {
+            let endpoint = self.current().batch;
+            return Err(CoordinatorTimeout { endpoint, is_replaced: false }.into());
+        }
+
         let mut rounds = RetryPolicy::ELECTION.start();
         let mut tried = 0;
         let mut is_any_busy = false;
@@ -196,9 +207,13 @@ impl CoordinatorSelector {
                 continue;
             }
 
-            if (resend == ResendPolicy::Never && failure != RequestFailure::NotSent)
-                || rounds.elapsed() >= COORDINATOR_TIMEOUT
-            {
+            if rounds.elapsed() >= COORDINATOR_TIMEOUT {
+                if failure == RequestFailure::NotSent || error.is::<CoordinatorTimeout>() {
+                    self.lock().last_gave_up = Some(Instant::now());
+                }
+                return Err(error);
+            }
+            if resend == ResendPolicy::Never && failure != RequestFailure::NotSent {
                 return Err(error);
             }
 
@@ -329,6 +344,7 @@ impl CoordinatorSelector {
     fn record_answer(&self, coordinator: &CoordinatorUrls) {
         let mut state = self.lock();
         state.has_ever_answered = true;
+        state.last_gave_up = None;
         if state.coordinators[0] == *coordinator {
             state.last_answered = Some(Instant::now());
         }
@@ -373,6 +389,7 @@ impl CoordinatorSelector {
 
 #[cfg(test)]
 mod tests {
+    use super::{ASSUME_SILENT_FOR, COORDINATOR_TIMEOUT, Instant, sleep};
     use crate::testing::client_of_all;
     use serde_json::json;
     use std::sync::{Arc, Mutex};
@@ -430,6 +447,24 @@ mod tests {
             assert_eq!(client.get("/jobs").await.unwrap(), json!({}));
         }
         assert_eq!([&busy, &frozen, &good].map(|mock| mock.got("GET /jobs")), [1, 1, 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frozen_cluster_is_waited_for_only_once() {
+        let frozen = Mock::start(|_| None).await;
+        let client = client_of_all(&[&frozen.endpoint]).unwrap();
+        let wait = async || {
+            let started = Instant::now();
+            client.get("/jobs").await.unwrap_err();
+            started.elapsed()
+        };
+
+        assert!(wait().await >= COORDINATOR_TIMEOUT);
+        assert!(wait().await.is_zero());
+
+        // A command that follows a job keeps trying.
+        sleep(ASSUME_SILENT_FOR).await;
+        assert!(wait().await >= COORDINATOR_TIMEOUT);
     }
 
     #[tokio::test]
