@@ -109,6 +109,14 @@ fn the_manual_has_all_sizes() {
             number(size_limits::LIST_ROWS_MAX as u64),
         ),
         (
+            "placeholders in all tasks of a list or table",
+            format!(
+                "{} in each task, and {} more",
+                lote_sweeps::templates::FREE_PLACEHOLDERS,
+                number(lote_sweeps::templates::FURTHER_PLACEHOLDERS_MAX as u64)
+            ),
+        ),
+        (
             "tasks of a stored job with `--with`, `--prune`, `--each-folder`, `--each lote:…` and \
              `:::`, or `--input FOLDER=lote:…`",
             number(RECIPE_TASKS_MAX),

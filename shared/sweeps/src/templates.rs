@@ -13,6 +13,11 @@ use lote_types::parse::parallel_placeholders::{
 };
 use lote_types::spec::stored_job::InputPath;
 
+/// Each task of a list may have this many placeholders, however long the list is.
+pub const FREE_PLACEHOLDERS: usize = 100;
+/// The further placeholders of all tasks of a list. Filling in this many takes a few seconds.
+pub const FURTHER_PLACEHOLDERS_MAX: usize = 10_000_000;
+
 /// A worker replaces this in the value of a variable by the task's id.
 const TASK_ID_REFERENCE: &str = "${AZ_BATCH_TASK_ID}";
 /// The variables of GNU parallel's jobs, each with the placeholder that has the same value.
@@ -79,6 +84,7 @@ impl SweepTemplates {
         mut rules: ValueRules,
         are_files: bool,
     ) -> Result<(), String> {
+        self.check_placeholder_count(rows.len())?;
         self.check_placeholders(rows.iter().map(Vec::len).min().unwrap_or(usize::MAX))?;
         for row in rows {
             self.check_paths(row)?;
@@ -107,6 +113,21 @@ impl SweepTemplates {
                 entry.variables.push(EnvironmentSetting { name: name.clone(), value });
             }
         }
+    }
+
+    fn check_placeholder_count(&self, tasks: usize) -> Result<(), String> {
+        let per_task = self.texts().flat_map(placeholders).count();
+        let further = per_task.saturating_sub(FREE_PLACEHOLDERS);
+        if further.saturating_mul(tasks) <= FURTHER_PLACEHOLDERS_MAX {
+            return Ok(());
+        }
+
+        let per_task_max = FREE_PLACEHOLDERS + FURTHER_PLACEHOLDERS_MAX / tasks;
+        Err(format!(
+            "the command has {per_task} placeholders, but a job of {tasks} tasks may have at most \
+             {per_task_max}; assign a repeated value once, as in --shell 'x={{}}; COMMAND \"$x\"', \
+             or split the list"
+        ))
     }
 
     /// Every task has at least `width` values.
@@ -294,6 +315,18 @@ mod tests {
             let prepared = templates(text).prepare_for_numbers(&"1-3".parse().unwrap());
             assert_eq!(prepared.is_err_and(|why| why.contains("`{{1}}`")), is_refused, "{text}");
         }
+    }
+
+    #[test]
+    fn only_many_placeholders_in_many_tasks_are_refused() {
+        let check = |placeholders: usize, tasks| {
+            let command = vec!["{} ".repeat(placeholders)];
+            SweepTemplates { command, ..SweepTemplates::default() }.check_placeholder_count(tasks)
+        };
+
+        assert!(check(10_000, 3_000).unwrap_err().contains("may have at most 3433;"));
+        assert_eq!(check(3_433, 3_000), Ok(()));
+        assert_eq!(check(FREE_PLACEHOLDERS, usize::MAX), Ok(()));
     }
 
     #[test]
