@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 
@@ -77,11 +78,11 @@ def test_a_hold_and_its_release_keep_the_other_conditions(farm, page, option):
     settled(page, f"/jobs/{clicked}")
     expect(page.get_by_role("button", name="Release")).to_have_count(0)
 
-    press(page, "Hold")
+    assert "until you press “Release”" in press(page, "Hold")
     farm.lote("job", "hold", typed)
     assert assert_same(farm, clicked, typed, "disabled") != waiting
 
-    assert "still waiting" in press(page, "Release")
+    assert "“Start now” ends that wait" in press(page, "Release")
     farm.lote("job", "release", typed)
     assert assert_same(farm, clicked, typed, "disabled") == waiting
     assert page.questions == []
@@ -122,6 +123,29 @@ def test_a_waiting_job_is_changed_cancelled_and_deleted(farm, page):
     farm.lote("job", "delete", typed)
     for job in (clicked, typed):
         wait_for(f"{job} is gone", lambda job=job: farm.sdk.is_gone(lambda: farm.sdk.get_job(job)))
+
+
+def test_a_deletion_asks_about_the_jobs_that_need_the_job(farm, page):
+    farm.lote("submit", "--pool", "farm", "--id", "needed", "--hold", "--shell", "true")
+    farm.lote("submit", "--pool", "farm", "--id", "needing", "--after", "needed", "--shell", "true")
+
+    press(settled(page, "/jobs/needed"), "Delete …")
+    assert re.search(r"the waiting tasks of job @\d+ needing will not run", page.questions[0]), page.questions
+
+
+def test_ended_tasks_are_not_cancelled(farm, page):
+    farm.lote("submit", "--pool", "farm", "--id", "half-ended", "--hold", "--array", "1-2", "--shell", "true")
+    farm.lote("cancel", "half-ended", "1")
+    settled(page, "/jobs/half-ended?state=all")
+
+    page.get_by_label("Choose 1").check()
+    assert "Nothing was cancelled" in press(page, "Cancel chosen")
+    assert page.questions == ["Cancel 1 task? Tasks that have ended stay as they are."]
+
+
+def test_a_reader_sees_the_size_of_a_pool(farm, visit):
+    page = settled(visit(link(farm, "--read-only")), "/pools/farm")
+    expect(page.locator("main")).to_contain_text("This pool has a fixed size of 1 node.")
 
 
 def test_cancelled_tasks_are_retried_only_after_a_question(farm, page, gate):

@@ -77,6 +77,11 @@ def test_five_stages_are_readable_and_the_stale_one_is_marked(people, visit, tmp
     page.get_by_role("link", name="Graph", exact=True).click()
     expect(rows.locator("th")).to_have_text([f"{trim} (its job was deleted)", *STAGES[1:]], timeout=30_000)
 
+    # The stages after a deleted one stay in the graph of an earlier one.
+    anna.ok(f"job delete {mark}")
+    settled(page, f"/jobs/{align}?view=graph")
+    expect(rows.locator("th")).to_contain_text([trim, align, f"{mark} (its job was deleted)", count, report])
+
 
 def test_a_stage_shows_only_its_present_tasks(people, visit):
     anna, _ = people
@@ -92,6 +97,7 @@ def test_a_stage_shows_only_its_present_tasks(people, visit):
     expect(page.locator("#tasks td.input")).to_have_text([re.compile("kept-1"), re.compile("kept-2")])
     expect(page.locator("#progress .chips")).to_contain_text("0 failed")
     assert "removed" not in page.inner_text("main")
+    assert re.search(r"(?m)^tasks +2 done$", anna.sees("show checked"))
 
     settled(page, "/")
     bar = page.locator("#jobs tbody tr", has_text="checked").locator("svg.strip")

@@ -142,7 +142,7 @@ def test_a_range_is_cancelled_in_three_clicks_and_one_question(farm, visit, gate
     playwright.expect(page.locator("#chosen output")).to_have_text("51 chosen")
     page.get_by_role("button", name="Cancel chosen").click()
     playwright.expect(page.locator("#said")).to_contain_text("cancelling 51 of the tasks", timeout=20_000)
-    assert asked == ["Cancel 51 tasks?"]
+    assert asked == ["Cancel 51 tasks? Tasks that have ended stay as they are."]
     ended = [int(task.id) for task in farm.sdk.list_tasks("long") if task.state == "completed"]
     assert sorted(ended) == list(range(100, 151))
     # Rows are chosen in the same way, and what is written as well.

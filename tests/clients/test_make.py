@@ -180,7 +180,10 @@ def test_pruning_frees_the_results_of_removed_inputs(user):
     user(LOUD)
 
     user("storage rm lote:texts@@/e")
-    (aside,) = re.findall(r"storage rm lote:(\S+)", user(LOUD))
+    said = user(LOUD)
+    assert "set aside 1 file" in said and "storage rm" not in said
+    (container,) = re.findall(r"lote-aside-loud@@-\w+", user("storage ls"))
+    aside = f"{container}/"
     assert list(user.files(aside).values()) == ["E\n"]
     assert "deleted the obsolete result" in user(with_options(LOUD, "--prune"))
 

@@ -131,10 +131,36 @@ def test_oversized_input_is_refused_with_its_limit(ann):
     assert "larger than 16 MiB" in ann("truncate -s 900M ~/env; lote submit --env-file ~/env true", 1)
     assert "larger than 256 MiB" in ann("ulimit -d 750000; lote submit --stdin cat </dev/zero", 1)
     assert "128 MiB of commands" in ann(f"lote make big --array 1-200000 --store {{}} 'touch {{}} #{'x' * 30_000}'", 1)
+    assert "may have at most 3433" in ann(f"lote submit --shell 'echo {'{} ' * 10_000}' ::: $(seq 3000)", 1)
 
     (ann.home / "small").mkdir()
     ann.as_root(f"mount -t tmpfs -o size=8m,mode=777 none {ann.home}/small")
     assert "set TMPDIR" in ann("TMPDIR=~/small lote storage cp /dev/zero lote:box/zeros", 1)
+
+
+def test_cancelled_tasks_are_not_listed_as_failed(ann):
+    ann("lote submit --id mixed --hold --array 1-3 false; lote cancel mixed 1 2; lote job release mixed")
+    ann("lote wait mixed", 1)
+
+    shown = ann("lote show mixed")
+    assert re.search(r"(?m)^cancelled +2$", shown) and re.search(r"FAILED.*\n1 .*\n", shown), shown
+    assert "TaskEnded" not in shown
+
+
+def test_a_deletion_names_the_jobs_that_will_not_run(ann):
+    ann("""
+        lote submit --id fetch --hold true
+        lote submit --id convert --after fetch true
+        lote submit --id tidy --after fetch:any true
+    """)
+    said = ann("lote job delete fetch")
+    assert re.search(r"waiting tasks of job .*convert will not run without job .*fetch", said) and "tidy" not in said
+
+
+def test_a_changed_local_input_is_named(ann):
+    stage = "lote make scaled --input ./factor --input ./unit --store out 'cat factor unit >out'"
+    ann(f"echo 1 >factor; echo m >unit; {stage}")
+    assert "newer than their results: `./factor`\n" in ann(f"echo 2 >factor; {stage}")
 
 
 def test_unusual_surroundings_and_arguments(ann):

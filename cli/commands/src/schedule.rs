@@ -6,9 +6,7 @@ use lote_api::job_control::schedule::{ScheduleSubmission, ScheduleTimes};
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_status::job_views::JobStatus;
 use lote_client::batch_types::{BatchJob, BatchSchedule, WithJson, add_members};
-use lote_client::common_options::{
-    ClientOptions, choose_wording, client, print_json_value, stdout_is_terminal,
-};
+use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::{Client, encode_segment};
 use lote_jobs::local_time;
 use lote_jobs::submit::{self, SubmitArguments};
@@ -281,7 +279,7 @@ fn is_failure(status: &JobStatus) -> bool {
 fn report_failures(statuses: &BTreeMap<String, JobStatus>) {
     for (job, status) in statuses {
         if is_failure(status) {
-            note!("{job} has failed; `lote show {job}` shows the reason");
+            note!("{job} has completed with a failure; `lote show {job}` shows the reason");
         }
     }
 }
@@ -353,8 +351,5 @@ async fn show_schedule(
     }
 
     report_failures(&statuses);
-    if !stdout_is_terminal() && statuses.values().any(is_failure) {
-        note!("the state `completed` means only that a job has ended, not that it has succeeded");
-    }
     Ok(())
 }

@@ -11,10 +11,11 @@ use crate::api::error::Error;
 use crate::api::retries;
 use crate::chunks::storage::FileStorage;
 use lote_api::stored_jobs::problems::Problem;
-use lote_api::stored_jobs::recipe::StageId;
+use lote_api::stored_jobs::recipe::{Recipe, StageId};
 use lote_core::state::{Cluster, JobRecord, JobTaskCounts};
 use lote_types::model::{JobKey, JobState, Timestamp};
 use lote_types::spec::stored_job::{InputPath, StoredJob};
+use std::collections::BTreeMap;
 
 /// The number of stages that a pipeline lists at most.
 const STAGES_MAX: usize = 30;
@@ -22,6 +23,8 @@ const STAGES_MAX: usize = 30;
 const JUDGED_STAGES_MAX: usize = 100;
 /// The number of an account's recipes that are searched for later stages.
 const SEARCHED_RECIPES_MAX: usize = 10_000;
+/// The number of those that are read because their jobs have been deleted.
+const DELETED_STAGES_MAX: usize = 100;
 
 #[derive(Debug, Default)]
 #[non_exhaustive]
@@ -140,13 +143,18 @@ impl<'a> PipelineSearch<'a> {
         let storage = &self.reader.storage;
         let candidates = recipes::list(storage, SEARCHED_RECIPES_MAX);
         self.is_truncated |= candidates.len() == SEARCHED_RECIPES_MAX;
+        let deleted = self.load_deleted_stages(&candidates);
 
         let mut followed = vec![first.clone()];
         let mut position = 0;
         while let Some(stage) = followed.get(position).cloned() {
-            for candidate in &candidates {
-                let is_later = !followed.contains(candidate)
-                    && may_build_on(self.reader, candidate, &stage)
+            for (index, candidate) in candidates.iter().enumerate() {
+                let is_linked = match deleted.get(&index) {
+                    Some(recipe) => recipe_may_build_on(recipe, &stage),
+                    None => job_may_build_on(self.reader, candidate, &stage),
+                };
+                let is_later = is_linked
+                    && !followed.contains(candidate)
                     && self.judge(candidate).is_some_and(|later| later.earlier.contains(&stage));
                 if is_later && self.list(candidate) {
                     followed.push(candidate.clone());
@@ -154,6 +162,25 @@ impl<'a> PipelineSearch<'a> {
             }
             position += 1;
         }
+    }
+
+    /// The recipes of the stages whose jobs have been deleted, without their tasks. The keys are
+    /// positions in `stages`.
+    fn load_deleted_stages(&mut self, stages: &[StageId]) -> BTreeMap<usize, Recipe> {
+        let StageReader { storage, chunks, .. } = self.reader;
+        let has_job = |stage: &StageId| {
+            storage.engine.read(|now| recipes::find_job(now, storage.account, &stage.job).is_some())
+        };
+        let mut deleted = stages.iter().enumerate().filter(|(_, stage)| !has_job(stage));
+
+        let mut loaded = BTreeMap::new();
+        for (index, stage) in deleted.by_ref().take(DELETED_STAGES_MAX) {
+            if let Ok(Some(saved)) = recipes::load(storage, chunks, stage) {
+                loaded.insert(index, Recipe { tasks: Vec::new(), aside: None, ..saved.recipe });
+            }
+        }
+        self.is_truncated |= deleted.next().is_some();
+        loaded
     }
 
     /// Returns whether the stage is in the list afterwards.
@@ -286,25 +313,32 @@ fn may_read(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> bool {
     cluster.runs(job.key).all(|run| caller.may_read(cluster, run.id.as_str()))
 }
 
-/// Tells from the job of `later` whether it is worth loading its recipe. So a later stage is found
-/// only while its job exists.
-fn may_build_on(reader: &StageReader<'_>, later: &StageId, earlier: &StageId) -> bool {
+/// Tells from the job of `later` whether it is worth loading its recipe.
+fn job_may_build_on(reader: &StageReader<'_>, later: &StageId, earlier: &StageId) -> bool {
     reader.storage.engine.read(|cluster| {
         let Some(job) = recipes::find_job(cluster, reader.storage.account, &later.job) else {
             return false;
         };
         let Some(stored) = latest_submission(cluster, job.key) else { return false };
 
-        let container = earlier.folder.as_ref().map(|folder| folder.container.as_str());
-        let mut inputs = stored.each.iter().chain(&stored.inputs);
-        let reads_container =
-            inputs.any(|input| Some(InputPath::parse(input).container) == container);
         let mut awaited = retries::parts(cluster, job.key).flat_map(JobRecord::past_dependencies);
+        let has_waited = awaited.any(|id| id.eq_ignore_ascii_case(&earlier.job));
 
-        (reads_container || awaited.any(|id| id.eq_ignore_ascii_case(&earlier.job)))
+        (has_waited || reads_container_of(stored, earlier))
             && stored.results == later.folder
             && may_read(cluster, reader.caller, job)
     })
+}
+
+/// Tells from the recipe of a later stage whether it is worth judging that stage.
+fn recipe_may_build_on(later: &Recipe, earlier: &StageId) -> bool {
+    later.after.contains(earlier) || reads_container_of(&later.job, earlier)
+}
+
+fn reads_container_of(job: &StoredJob, earlier: &StageId) -> bool {
+    let container = earlier.folder.as_ref().map(|folder| folder.container.as_str());
+    let mut inputs = job.each.iter().chain(&job.inputs);
+    inputs.any(|input| Some(InputPath::parse(input).container) == container)
 }
 
 fn latest_submission(cluster: &Cluster, first_run: JobKey) -> Option<&StoredJob> {

@@ -21,7 +21,7 @@ use lote_client::common_options::{
 };
 use lote_client::jobs::{details, labels, latest_runs, reference};
 use lote_client::{Client, encode_segment};
-use lote_jobs::follow::{failures, stored_files};
+use lote_jobs::follow::{failures, progress, stored_files};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use lote_terminal::{errln, note, outln, say};
 use lote_types::format::{duration, size};
@@ -136,7 +136,12 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     let usage = fetch_usage(client, routes::JOB_USAGE.at([id])).await;
     let overview = client.ask(routes::JOB_OVERVIEW.at([id])).await?;
     let job_history = history::fetch_job_history(client, id).await?;
-    let files = stored_files::fetch_with_stages(client, id).await?;
+    // Scripts get the counts of all tasks that a stage has ever had.
+    let files = if output == OutputFormat::Text && stdout_is_terminal() {
+        stored_files::fetch_with_own_tasks(client, id).await?
+    } else {
+        stored_files::fetch_with_stages(client, id).await?
+    };
 
     if output == OutputFormat::Json {
         response["history"] = serde_json::to_value(job_history)?;
@@ -150,6 +155,8 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
 
     let mut job = JobDetails::deserialize(&response)?;
     let active_in_run = add_retries(client, id, &mut job).await?;
+    let own_counts = progress::of_last_submission(job.counts, files.own_tasks);
+    job.counts.succeeded = job.counts.succeeded.min(own_counts.succeeded);
     let failure_rows = fetch_failure_rows(client, &job).await?;
     let failure_table = render_failure_table(&job, &failure_rows);
     for message in job.waiting.iter().map(|group| &group.because).chain(&job.turn) {
@@ -218,7 +225,11 @@ async fn fetch_failure_rows(
 fn render_failure_table(job: &JobDetails, rows: &[FailureSummary]) -> Option<String> {
     let tasks: u64 = task_counts(job, rows).iter().map(|(_, count)| count).sum();
     let is_in_overview = tasks == 1 && stdout_is_terminal();
-    (!rows.is_empty() && !is_in_overview).then(|| failures::render_table(rows))
+
+    // Cancelled tasks have a count of their own.
+    let mut rows = rows.to_vec();
+    rows.retain(|row| row.end_cause != Some(EndCause::Cancelled));
+    (!rows.is_empty() && !is_in_overview).then(|| failures::render_table(&rows))
 }
 
 /// The properties of a task that only the Batch API has.

@@ -144,6 +144,15 @@ async fn delete_run(client: &Client, run: &str) -> anyhow::Result<()> {
     let details = lote_client::jobs::details(client, run).await.ok();
     client.delete(&path).await?;
 
+    let needed_by = details.as_ref().map_or(&[][..], |details| &details.needed_by);
+    for job in needed_by.iter().take(outcomes::NAMED_DEPENDENTS_MAX) {
+        labels::look_up(client, job).await;
+    }
+    let dependents: Vec<String> = needed_by.iter().map(|job| labels::label(job)).collect();
+    if let Some(text) = outcomes::dependents_will_not_run(&labels::label(run), &dependents) {
+        note!("{text}");
+    }
+
     if let Some(JobSummary { results_wait: true, number, .. }) =
         details.and_then(|details| details.with_retries)
     {

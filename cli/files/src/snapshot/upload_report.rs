@@ -39,7 +39,9 @@ impl UploadReport {
             new_bytes if new_bytes >= self.bytes => "all".to_owned(),
             new_bytes => format::size(new_bytes),
         };
-        let mut lines = vec![format!("{headline} ({}, {new_bytes} new)", format::size(self.bytes))];
+        let bytes = format::size(self.bytes);
+        let scope = if self.other_folders.is_empty() { "" } else { " with the folders below" };
+        let mut lines = vec![format!("{headline} ({bytes}{scope}, {new_bytes} new)")];
 
         if !self.other_folders.is_empty() {
             let folders: Vec<_> = self.other_folders.iter().map(OtherFolder::label).collect();

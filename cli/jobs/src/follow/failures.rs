@@ -214,6 +214,10 @@ pub async fn print_explanations(client: &Client, job: &str, rows: &[FailureSumma
     {
         note!("{CLOSED_PIPE_HINT}");
     }
+
+    if rows.iter().any(|row| row.group > FIRST_RUN_GROUP_MAX) {
+        note!("each retry or resume of a job numbers its groups from 1001, 2001 and so on");
+    }
 }
 
 /// Names a failed start task after which a node of the pool runs tasks anyway. Its tasks may then
@@ -329,9 +333,6 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
         print_explanations(&client, job, &rows).await;
         if let Ok(details) = details(&client, job).await {
             print_start_task_failure(&client, &details.pool).await;
-        }
-        if groups.iter().any(|row| row.group > FIRST_RUN_GROUP_MAX) {
-            note!("each retry or resume of a job numbers its groups from 1001, 2001 and so on");
         }
     }
     if !groups.is_empty() && common.output == output::OutputFormat::Text {

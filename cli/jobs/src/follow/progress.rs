@@ -269,7 +269,10 @@ impl EndedJob {
 
 /// Leaves out the tasks that only earlier submissions had, if the last one has `own_tasks`. Those
 /// have all succeeded, because a resume deletes the others.
-fn of_last_submission(counts: ReportedTaskCounts, own_tasks: Option<u64>) -> ReportedTaskCounts {
+pub fn of_last_submission(
+    counts: ReportedTaskCounts,
+    own_tasks: Option<u64>,
+) -> ReportedTaskCounts {
     let unsuccessful = counts.active + counts.running + counts.failed;
     let succeeded = own_tasks.map_or(counts.succeeded, |tasks| tasks.saturating_sub(unsuccessful));
     ReportedTaskCounts { succeeded, ..counts }

@@ -19,6 +19,12 @@ pub async fn fetch_with_stages(client: &Client, job: &str) -> anyhow::Result<Job
     fetch_from(client, routes::JOB_FILES.at([job]).query("stages", &true)).await
 }
 
+/// Like [`fetch_with_stages`], for a caller that counts only a stage's last submission.
+pub async fn fetch_with_own_tasks(client: &Client, job: &str) -> anyhow::Result<JobFiles> {
+    let request = routes::JOB_FILES.at([job]).query("stages", &true).query("ownTasks", &true);
+    fetch_from(client, request).await
+}
+
 /// Like [`fetch_with_stages`], for the `lote make` that has saved the recipe with this serial. The
 /// answer's `warnings` and `notes` leave out what its `check` has.
 pub async fn fetch_for_make(

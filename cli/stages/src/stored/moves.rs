@@ -20,6 +20,8 @@ use lote_types::model::files::result_stamp::Digest;
 use std::collections::BTreeSet;
 
 const CONCURRENT_DELETIONS_MAX: usize = 64;
+/// Smaller results that are set aside are not worth a command that deletes them.
+const NOTABLE_BYTES: u64 = 64 << 20;
 
 /// Performs the moves in their order. `next_run` is the run with which they were planned.
 pub(super) async fn perform(
@@ -141,7 +143,7 @@ pub(super) async fn undo_for_failed_tasks(
 }
 
 /// Deletes the files that their own tasks have replaced, and with `pruning` the obsolete ones. Call
-/// this when the job has ended. Returns the note about the files that remain.
+/// this when the job has ended. Returns the note about the files that remain, if they are large.
 pub(super) async fn free_space(
     client: &Client,
     request: &PruneRequest,
@@ -149,7 +151,8 @@ pub(super) async fn free_space(
 ) -> anyhow::Result<Option<String>> {
     let fetch = async || fetch_report(client, request).await;
     // The check of the stage says why it cannot be judged.
-    let Some(AsideReport { folder, files, replaced, obsolete, .. }) = fetch().await? else {
+    let Some(AsideReport { folder, files, kept_bytes, replaced, obsolete, .. }) = fetch().await?
+    else {
         return Ok(None);
     };
 
@@ -169,7 +172,7 @@ pub(super) async fn free_space(
         }
     }
 
-    Ok((remaining > 0).then(|| {
+    Ok((remaining > 0 && kept_bytes >= NOTABLE_BYTES).then(|| {
         format!(
             "{folder} has {} that this stage has set aside, in case you go back; to free the \
              space, run:{} --yes",

@@ -17,6 +17,7 @@ use crate::layout::{FormAction, HtmlPage, button, form, main_button};
 use crate::page_url::{PageUrl, encode, link};
 use crate::task_details::job_tasks;
 use crate::task_details::job_tasks::TaskFilter;
+use lote_api::actions::outcomes;
 use lote_api::task_details::resource_usage::SEES_NO_GPU_NOTE;
 use lote_coordinator::api::native::job_status::gpu_notes::has_task_without_gpu;
 use lote_coordinator::api::native::job_status::inspect::results_report;
@@ -204,6 +205,27 @@ impl JobPageContext<'_> {
         }
     }
 
+    fn delete_question(&self, is_retry: bool) -> String {
+        let question = if is_retry {
+            "Delete only this retry? The earlier runs of its tasks will count again."
+        } else if self.cluster.runs(self.job.key).nth(1).is_none() {
+            "Delete the job, with its tasks and their files?"
+        } else if self.job.spec.stored.is_some() {
+            "Delete the job and its retries, with their tasks and files?"
+        } else {
+            "Delete the job, with its tasks and their files? Its retries stay as jobs of their own."
+        };
+
+        let caller = &self.request.visitor.caller;
+        let label = |job: &JobRecord| job_names::label(self.cluster, caller, job).to_string();
+        let dependents = self.cluster.jobs_that_need(self.job.key);
+        let dependents: Vec<String> = dependents.into_iter().map(label).collect();
+        match outcomes::dependents_will_not_run(&label(self.job), &dependents) {
+            Some(warning) => format!("{question} Note that {warning}."),
+            None => question.to_owned(),
+        }
+    }
+
     fn head(&self) -> Markup {
         let request = self.request;
         let job = self.job;
@@ -217,15 +239,7 @@ impl JobPageContext<'_> {
         let name = display_name(self.cluster, &request.visitor.caller, job);
         let hidden_retries = self.cluster.runs(job.key).skip(1 + LINKED_RETRIES_MAX).count();
         let is_deleting = job.state == JobState::Deleting;
-        let delete_question = if first_run.is_some() {
-            "Delete only this retry? The earlier runs of its tasks will count again."
-        } else if self.cluster.runs(job.key).nth(1).is_none() {
-            "Delete the job, with its tasks and their files?"
-        } else if job.spec.stored.is_some() {
-            "Delete the job and its retries, with their tasks and files?"
-        } else {
-            "Delete the job, with its tasks and their files? Its retries stay as jobs of their own."
-        };
+        let delete_question = self.delete_question(first_run.is_some());
 
         let tab = |view: &str, text: &str| {
             let is_current = self.address.get("view") == view;
@@ -277,7 +291,7 @@ impl JobPageContext<'_> {
                         }
                     }
                     @if !is_deleting {
-                        (button(request, "Delete …", &action("delete", Some(delete_question))))
+                        (button(request, "Delete …", &action("delete", Some(&delete_question))))
                     }
                 }
             }

@@ -417,7 +417,9 @@ fn selection_form(job: &JobRecord, retryable: Retryable) -> Markup {
                     button name="what" value="retry-chosen" { "Retry chosen" }
                 }
                 @if !is_over(job) {
-                    button name="what" value="end-chosen" data-ask="Cancel the chosen tasks?" {
+                    button name="what" value="end-chosen"
+                        data-ask="Cancel the chosen tasks? Tasks that have ended stay as they are."
+                    {
                         "Cancel chosen"
                     }
                 }

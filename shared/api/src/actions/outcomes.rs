@@ -7,6 +7,8 @@ use lote_types::format::size;
 use lote_types::spec::{DependencyTarget, StartConditions};
 
 pub const JOB_DELETED: &str = "is being removed";
+/// A message names this many of the jobs that need a deleted job.
+pub const NAMED_DEPENDENTS_MAX: usize = 5;
 
 /// What to do instead of retrying a job of `lote.Executor`.
 pub const PYTHON_RETRY_ADVICE: &str = "to repeat a call of lote.Executor, submit it again from \
@@ -40,6 +42,18 @@ pub fn job_released(
             format!("has been released, but is still waiting for {condition}; {how_to_start}")
         }
     }
+}
+
+/// Says what deleting a job means for the jobs with the labels `dependents`, which need it.
+pub fn dependents_will_not_run(label: &str, dependents: &[String]) -> Option<String> {
+    let (named, others) = dependents.split_at(dependents.len().min(NAMED_DEPENDENTS_MAX));
+    let jobs = match (named, others.len()) {
+        ([], _) => return None,
+        ([only], _) => format!("job {only}"),
+        (_, 0) => format!("the jobs {}", named.join(", ")),
+        (_, more) => format!("the jobs {} and {more} more", named.join(", ")),
+    };
+    Some(format!("the waiting tasks of {jobs} will not run without job {label}"))
 }
 
 /// Says that the retry of a deleted job stays, because the queue shows it from now on.

@@ -48,6 +48,9 @@ pub struct JobFiles {
     /// When a client last compared the files that the job's tasks have read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_check: Option<Timestamp>,
+    /// The number of tasks in the last submission of a stage, if the request has `ownTasks=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub own_tasks: Option<u64>,
     /// For `lote make`, the names of the job's results that are not current.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub stale: BTreeSet<String>,

@@ -29,6 +29,9 @@ pub struct JobDetails {
     pub waiting: Vec<WaitingTaskGroup>,
     /// The unfinished jobs that this job waits for.
     pub awaits: Vec<String>,
+    /// The unfinished jobs whose waiting tasks would not run if this job were deleted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub needed_by: Vec<String>,
     /// The job's start conditions. `None` if this build does not know one of them.
     #[serde(deserialize_with = "deserialize_if_known")]
     pub start: Option<StartConditions>,

@@ -107,6 +107,9 @@ pub struct AsideReport {
     pub folder: StoredFolder,
     /// The number of all files there.
     pub files: u64,
+    /// The size of the results there that are not `replaced`.
+    #[serde(default)]
+    pub kept_bytes: u64,
     /// The moves that would set aside what the stage's tasks no longer make.
     pub leftovers: Vec<ResultMove>,
     pub replaced: Vec<ObsoleteFile>,

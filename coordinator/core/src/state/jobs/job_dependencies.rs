@@ -420,6 +420,22 @@ impl Cluster {
         Some(is_met_by_end(until, counts.failed + counts.active + counts.running == 0))
     }
 
+    /// The unfinished jobs with a dependency that can no longer be met once `job` is deleted.
+    pub fn jobs_that_need(&self, job: JobKey) -> Vec<&JobRecord> {
+        let needs_outcome = |dependency: &JobDependency| {
+            dependency.found == Some(job)
+                && !matches!(dependency.until, DependencyEvent::Started | DependencyEvent::Ended)
+        };
+        let is_needed_by = |follower: &&JobRecord| {
+            let Some(start) = &follower.spec.start else { return false };
+            let has_alternative = start.after_any && start.after.len() > 1;
+            follower.takes_tasks().is_ok() && !has_alternative && start.unmet().any(needs_outcome)
+        };
+
+        let followers = self.job_dependents.waiting_for(job).into_iter();
+        followers.filter_map(|key| self.job(key)).filter(is_needed_by).collect()
+    }
+
     pub(super) fn task_verdict(
         &self,
         job: JobKey,

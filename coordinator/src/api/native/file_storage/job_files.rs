@@ -50,7 +50,7 @@ struct FilesQuery {
     /// Set by `lote make`: the serial of the recipe that it has saved.
     recipe: Option<u64>,
     /// Whether the caller leaves out the tasks of [`find_former_tasks`].
-    #[serde(skip)]
+    #[serde(default, rename = "ownTasks")]
     hides_former_tasks: bool,
 }
 
@@ -273,7 +273,8 @@ fn judge_results(
 
     let loaded = reader.load(&StageId::of(stored));
     let sets_aside = loaded.as_ref().is_ok_and(|stage| stage.recipe.aside.is_some());
-    let counts_own_tasks = query.recipe.is_some() || (sets_aside && query.hides_former_tasks);
+    files.own_tasks = (sets_aside && query.hides_former_tasks).then_some(stored.values);
+    let counts_own_tasks = query.recipe.is_some() || files.own_tasks.is_some();
     if job.tasks > stored.values && !counts_own_tasks {
         files.notes.push(format!(
             "the job's counts include tasks of earlier submissions; the last submission has {} \

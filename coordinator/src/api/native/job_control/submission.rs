@@ -6,6 +6,7 @@
 //! another coordinator began. Such a job is partial until its last command
 //! (`state/jobs/partial_submission.rs`).
 
+mod changed_inputs;
 mod draft_recipe;
 pub(crate) mod inherited_variables;
 pub mod input_and_store;

@@ -267,6 +267,11 @@ fn job_details(
         counts: super::jobs::task_counts(job),
         waiting: waiting.collect(),
         awaits: cluster.awaited_jobs(job).iter().map(|other| other.id.to_string()).collect(),
+        needed_by: cluster
+            .jobs_that_need(job.key)
+            .iter()
+            .map(|other| other.id.to_string())
+            .collect(),
         start: Some(cluster.start_conditions(job).into_owned()),
         results: results_report(cluster, caller, job),
         skipped_by: job.is_skipped().then(|| skipped_by(cluster, job)),

@@ -91,11 +91,16 @@ fn judge_aside(reader: &StageReader<'_>, request: &PruneRequest) -> Option<Aside
     let leftovers = verdict.files.iter().filter(|judged| is_latest && is_leftover(judged));
     let set_aside = |judged: &JudgedFile<'_>| ResultMove::new(MoveKind::SetAside, judged.file);
 
+    let replaced = find_replaced(&verdict, &verdict_aside);
+    let all_bytes: u64 = verdict_aside.files.iter().map(|judged| judged.file.bytes).sum();
+    let replaced_bytes: u64 = replaced.iter().map(|file| file.bytes).sum();
+
     Some(AsideReport {
+        kept_bytes: all_bytes.saturating_sub(replaced_bytes),
         leftovers: leftovers.map(set_aside).collect(),
         unreplaced: unreplaced.into_iter().map(bring_back).collect(),
         files: verdict_aside.files.len() as u64 + stage_aside.results.foreign_files,
-        replaced: find_replaced(&verdict, &verdict_aside).into_iter().map(to_delete).collect(),
+        replaced: replaced.into_iter().map(to_delete).collect(),
         obsolete: check_conditions(reader, &stage, request, prunable, verdict.files.len() as u64),
         folder: aside.folder,
     })

@@ -2,7 +2,7 @@
 //! planning it, and saving its recipe.
 
 use super::draft_recipe::{self, DraftRecipe};
-use super::{moves, name_claim, obsolete, stored};
+use super::{changed_inputs, moves, name_claim, obsolete, stored};
 use crate::api::batch::{BatchApi, BatchCaller};
 use crate::api::error::{Code, Error};
 use crate::api::native::file_storage::results_container;
@@ -154,6 +154,7 @@ fn decide(
     }
     if let Some(resume) = &mut plan.resume {
         plan.moves = moves::plan(reader, &request, &draft, verdict, resume);
+        plan.notes.extend(changed_inputs::describe(&reader.storage, stage, resume));
     }
 
     let is_make = request.local.origin.is_some();
