@@ -131,7 +131,9 @@ def test_oversized_input_is_refused_with_its_limit(ann):
     assert "larger than 16 MiB" in ann("truncate -s 900M ~/env; lote submit --env-file ~/env true", 1)
     assert "larger than 256 MiB" in ann("ulimit -d 750000; lote submit --stdin cat </dev/zero", 1)
     assert "128 MiB of commands" in ann(f"lote make big --array 1-200000 --store {{}} 'touch {{}} #{'x' * 30_000}'", 1)
-    assert "may have at most 3433" in ann(f"lote submit --shell 'echo {'{} ' * 10_000}' ::: $(seq 3000)", 1)
+    line = f"'echo {'{} ' * 10_000}'"
+    for command in (f"submit --shell {line} ::: $(seq 3000)", f"make wide --array 1-3000 {line}"):
+        assert "may have at most 3433" in ann(f"lote {command}", 1)
 
     (ann.home / "small").mkdir()
     ann.as_root(f"mount -t tmpfs -o size=8m,mode=777 none {ann.home}/small")

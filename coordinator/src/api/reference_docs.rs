@@ -109,7 +109,7 @@ fn the_manual_has_all_sizes() {
             number(size_limits::LIST_ROWS_MAX as u64),
         ),
         (
-            "placeholders in all tasks of a list or table",
+            "placeholders in all tasks of a list, a table, a stored job or a stage",
             format!(
                 "{} in each task, and {} more",
                 lote_sweeps::templates::FREE_PLACEHOLDERS,

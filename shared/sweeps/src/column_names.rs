@@ -4,6 +4,7 @@
 use anyhow::{bail, ensure};
 use lote_types::parse::braces::{Braced, find_braced, replace_braced};
 use lote_types::parse::parallel_placeholders::{Placeholder, column_index};
+use std::collections::BTreeSet;
 
 /// The endings that select a part of a path. The empty one is first, because a name may itself end
 /// in a dot.
@@ -75,6 +76,14 @@ fn find_similar<'a>(inside: &str, names: &'a [String]) -> Option<&'a str> {
 
 fn letters_and_digits(name: &str) -> String {
     name.chars().filter(|letter| letter.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+/// A template that has each active text in braces of `templates` once, and nothing else.
+pub(crate) fn without_repetitions(templates: &[&str]) -> String {
+    let mut seen = BTreeSet::new();
+    let active = templates.iter().flat_map(|template| find_active(template));
+    let distinct = active.map(|braced| braced.text).filter(|text| seen.insert(*text));
+    distinct.collect::<Vec<_>>().join(" ")
 }
 
 pub fn count_known(template: &str, names: &[String]) -> usize {

@@ -115,7 +115,8 @@ impl SweepTemplates {
         }
     }
 
-    fn check_placeholder_count(&self, tasks: usize) -> Result<(), String> {
+    /// Refuses a job whose tasks are all filled in at its submission, if that would take long.
+    pub fn check_placeholder_count(&self, tasks: usize) -> Result<(), String> {
         let per_task = self.texts().flat_map(placeholders).count();
         let further = per_task.saturating_sub(FREE_PLACEHOLDERS);
         if further.saturating_mul(tasks) <= FURTHER_PLACEHOLDERS_MAX {
@@ -126,7 +127,7 @@ impl SweepTemplates {
         Err(format!(
             "the command has {per_task} placeholders, but a job of {tasks} tasks may have at most \
              {per_task_max}; assign a repeated value once, as in --shell 'x={{}}; COMMAND \"$x\"', \
-             or split the list"
+             or split the job"
         ))
     }
 

@@ -36,6 +36,10 @@ impl InputTable {
         header: Option<Header>,
         templates: &[&str],
     ) -> anyhow::Result<InputTable> {
+        // Each placeholder is compared with many rows.
+        let distinct = column_names::without_repetitions(templates);
+        let templates = &[distinct.as_str()];
+
         let (declared, text) = take_declared_separator(text);
         let separator = match separator.or(declared) {
             Some(typed) => unescape_separator(typed, text),

@@ -82,6 +82,10 @@ impl TasksToSubmit {
         let mut overwritten_file = None;
         if job.slurm.is_none() {
             if let Some(numbers) = &job.tasks.array {
+                if job.is_stored || job.stage.is_some() {
+                    let tasks = usize::try_from(numbers.count()).unwrap_or(usize::MAX);
+                    templates.check_placeholder_count(tasks).map_err(|reason| anyhow!(reason))?;
+                }
                 templates.prepare_for_numbers(numbers).map_err(|reason| anyhow!(reason))?;
             }
             let is_input_piped = stdin::detect() != stdin::StdinOwnership::None;
