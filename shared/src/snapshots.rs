@@ -30,6 +30,8 @@ use std::path::{Path, PathBuf};
 pub(crate) const CONFLICTS_FOLDER: &str = "lote-conflicts";
 /// Names that are not part of a snapshot.
 pub const PRIVATE_NAMES: [&str; 6] = [".aws", ".git", ".gnupg", ".lote", ".netrc", ".ssh"];
+/// The folder in which `lote make` keeps its record of a pipeline.
+pub const RECORD_FOLDER: &str = ".lote-make";
 /// The folder in [`index::TreeIndex::home`] below which the changes in folders of `--with` lie, by
 /// their absolute paths.
 pub const WITH_FOLDERS: &[u8] = b".with";

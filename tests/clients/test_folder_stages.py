@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
+from pathlib import Path
 
 import pytest
 from harness import folder_stages, workstation
@@ -19,6 +21,7 @@ ann = workstation.ann
 
 COUNT = stage("count", "wc -w < {} > out/{/.}.n", "--each 'texts/*.txt'")
 TOTAL = stage("total", "cat out/*.n > total.txt")
+SFTP_SERVER = Path("/usr/lib/openssh/sftp-server")
 
 
 def add_texts(project: Project) -> None:
@@ -146,6 +149,14 @@ def test_a_failed_task_may_resume_but_not_pass_off_half_a_result(project):
     project.stops(long, "usedFormer")
 
 
+def test_an_emptied_result_does_not_pass_for_a_finished_one(project):
+    guarded = stage("guarded", "[ -e out ] || echo whole > out")
+    project(f"lote make {guarded}; : >out")
+
+    assert "--fresh" in project.stops(guarded, "usedFormer")
+    assert (project.ran(f"--fresh {guarded}"), project.words("out")) == (1, "whole")
+
+
 def test_skipped_tasks_leave_nothing_for_a_later_stage(project):
     add_texts(project)
     picky = stage("count", "wc -w < {} > out/{/.}.n; grep -q no {}", "--each 'texts/*.txt'")
@@ -236,3 +247,36 @@ def test_each_stage_may_run_on_another_machine(ann):
     project("echo one >texts/b.txt")
     assert (project.ran(f"--host desk {COUNT}"), project.ran(f"--host spare {TOTAL}")) == (1, 1)
     assert project.words("total.txt") == "2 1"
+
+
+def test_only_the_users_files_count_as_brought_back(project):
+    assert "brought back out\n" in project("lote make one --bring always 'echo 1 > out'")
+
+
+@pytest.mark.skipif(not shutil.which("sshfs") or not SFTP_SERVER.exists(), reason="needs sshfs and sftp-server")
+def test_machines_that_share_the_folder_see_each_others_changes(ann):
+    # Each machine mounts the folder itself, and so has a cache of its own.
+    ann.as_root(f"install -d -o ann /run/export; echo 'exec {ann.become} {SFTP_SERVER}' >/run/ssh")
+    options = "ssh_command='sh /run/ssh',allow_other,dir_cache=no"
+    mount = f"mkdir -p {ann.home}/nas; sshfs -o {options} nas:/run/export {ann.home}/nas"
+    ann.as_root(f"{mount} >/dev/null 2>&1")
+    ann("lote up --detach --allow-join --advertise 127.0.0.1")
+    ann.add_machine(mount)
+
+    def run(line: str) -> str:
+        return ann(f"cd ~/nas; {line}")
+
+    def make_total(count_host: str, total_host: str) -> tuple[list[str], list[str]]:
+        printed = run(f"lote make --host {count_host} {COUNT}; lote make --host {total_host} {TOTAL}")
+        assert "brought back" not in printed
+        return re.findall(r"(\d+) to run", printed), run("cat total.txt").split()
+
+    run("mkdir texts out; echo to be >texts/a.txt; echo no no no >texts/b.txt")
+    assert make_total("spare", "desk") == (["2", "1"], ["2", "3"])
+    assert make_total("desk", "spare") == (["0", "0"], ["2", "3"])
+
+    run("echo a b c d >texts/b.txt")
+    assert make_total("desk", "spare") == (["1", "1"], ["2", "4"])
+    run("echo abc def >texts/b.txt; echo one >texts/c.txt")
+    assert make_total("spare", "desk") == (["2", "1"], ["2", "2", "1"])
+    assert make_total("spare", "desk") == (["0", "0"], ["2", "2", "1"])

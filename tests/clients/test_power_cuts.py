@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from harness.folder_stages import Project, stage
 from harness.promises import NOTHING_IS_LOST, promise
 from harness.unix_users import new_user_id
 from harness.workstation import QUEUE, Desk
@@ -121,3 +122,22 @@ def test_collected_files_are_on_the_disk(machine):
 
     with machine.boot() as ann, promise(NOTHING_IS_LOST):
         assert ann("cat new/a replaced").split() == ["1", "2"]
+
+
+def test_a_stage_builds_on_nothing_that_was_half_done(machine, gate):
+    # With `sync`, a write reaches the disk before anything else does, as it may by chance.
+    lines = {
+        "guarded": f"[ -e guarded ] || {{ echo half >guarded; sync guarded; {gate.wait}; echo whole >guarded; }}",
+        "appended": f"echo whole >>appended; sync appended; {gate.wait}",
+    }
+    with machine.boot() as ann:
+        for name, line in lines.items():
+            ann(f"lote make {stage(name, line)} >/dev/null 2>&1 </dev/null &")
+        wait_for("both tasks to write", lambda: len(gate.waiting()) == len(lines), 60)
+    gate.open()
+
+    with machine.boot() as ann:
+        project = Project(ann, "project")
+        for name, line in lines.items():
+            assert "--fresh" in project(f"lote make {stage(name, line)}", 1)
+            assert (project.ran(stage(name, line, "--fresh")), project(f"cat {name}")) == (1, "whole\n")

@@ -23,6 +23,8 @@ class Desk:
     def __init__(self, home: Path, user: int | None = None):
         self.home = home
         self.user = user or new_user_id()
+        #: The words with which root runs a program as Ann.
+        self.become = f"setpriv --reuid {self.user} --regid {self.user} --clear-groups"
         os.chown(home, self.user, self.user)
         boot = f"""
             hostname desk; ip link set lo up
@@ -45,17 +47,16 @@ class Desk:
 
     def as_ann(self, line: str) -> str:
         """The command with which root runs `line` as Ann, in her project."""
-        become = f"setpriv --reuid {self.user} --regid {self.user} --clear-groups"
         script = shlex.quote(f"mkdir -p ~/project; cd ~/project; {line}")
-        return f"{become} env -i HOME={self.home} PATH=/run/bin:/usr/bin:/bin bash -ec {script}"
+        return f"{self.become} env -i HOME={self.home} PATH=/run/bin:/usr/bin:/bin bash -ec {script}"
 
     def __call__(self, line: str, code: int = 0) -> str:
         return self.as_root(self.as_ann(line), code)
 
-    def add_machine(self) -> None:
-        """Lets the machine `spare` join, on which Ann's home is empty."""
+    def add_machine(self, set_up: str = ":") -> None:
+        """Lets the machine `spare` join, on which Ann's home is empty until root has run `set_up`."""
         worker = self.as_ann(f"cd; rmdir project; exec lote worker --join {self('lote token create 2>&-').strip()}")
-        boot = f"hostname spare; mount -t tmpfs -o uid={self.user} none {self.home}; {worker}"
+        boot = f"hostname spare; mount -t tmpfs -o uid={self.user} none {self.home}; {set_up}; {worker}"
         self.as_root(f"unshare --mount --uts sh -ec {shlex.quote(boot)} >/run/spare.log 2>&1 &")
         self("lote run --cwd / --host spare true")
 

@@ -165,6 +165,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_folder_histories.py::test_many_histories",
     "test_stored_pipeline.py::test_a_resumed_pipeline_equals_a_fresh_one",
     "test_stored_pipeline.py::test_make_exits_with_0_only_if",
+    // This test needs sshfs.
+    "test_folder_stages.py::test_machines_that_share_the_folder",
     // These tests each start the demo's six members, as the short suite does.
     "test_demo.py::test_a_nearly_full_disk_is_reported",
     "test_demo.py::test_ctrl_c_leaves_nothing",

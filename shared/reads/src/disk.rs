@@ -76,10 +76,14 @@ impl SharedFolders {
         }
 
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        match rustix::fs::open(path, flags, Mode::empty()) {
-            Ok(file) => File::from(file).metadata(),
-            Err(_) => path.symlink_metadata(),
-        }
+        let Ok(file) = rustix::fs::open(path, flags, Mode::empty()) else {
+            return path.symlink_metadata();
+        };
+
+        // FUSE keeps its cache even then. A kernel without `statx` has only the open.
+        let from_server = rustix::fs::AtFlags::EMPTY_PATH | rustix::fs::AtFlags::STATX_FORCE_SYNC;
+        let _ = rustix::fs::statx(&file, "", from_server, rustix::fs::StatxFlags::BASIC_STATS);
+        File::from(file).metadata()
     }
 
     pub fn look(&mut self, path: &Path) -> Found {

@@ -3,11 +3,10 @@
 //! The observer appends to it before each write of the task, so it also describes a task that was
 //! killed. Each attempt has a file of its own in [`FOLDER`], which `lote make` reads and removes.
 
+pub use lote_shared::snapshots::RECORD_FOLDER;
 use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
 
-/// The folder in which `lote make` keeps its record of a pipeline.
-pub const RECORD_FOLDER: &str = ".lote-make";
 pub const FOLDER: &str = ".lote-make/journals";
 
 const VERSION: u8 = 1;

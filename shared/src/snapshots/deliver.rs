@@ -5,12 +5,12 @@
 //! starts with ([`super::in_memory`]), so both get the same versions. Delivering a result twice
 //! loses nothing, so an interrupted delivery is simply repeated.
 
-use super::WITH_FOLDERS;
 use super::conflict_rule::{DeliveryVerdict, ModeChange, PathState};
 use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::delivery_plan::{DeliveryPlan, PlannedChange, is_protected, plan};
-use super::index::{TreeEntry, TreeIndex, join};
+use super::index::{TreeEntry, TreeIndex, as_path, join};
 use super::sqlite_files;
+use super::{RECORD_FOLDER, WITH_FOLDERS};
 use lote_types::model::Timestamp;
 use lote_types::protocol::results_delivery::{Delivery, DifferenceKind, Remark};
 use lote_types::protocol::snapshot_results::{ResultKind, ResultOrigin};
@@ -275,7 +275,12 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
             self.ledger.set(&entry.path, Some(DeliveryRecord { is_of_round: false, ..record }));
         }
 
-        if !entry.is_folder() {
+        self.report_written(entry);
+    }
+
+    /// The journals of `lote make` are not among the user's files.
+    fn report_written(&mut self, entry: &TreeEntry) {
+        if !entry.is_folder() && !as_path(&entry.path).starts_with(RECORD_FOLDER) {
             self.report.written.note(&entry.path);
         }
     }
@@ -403,9 +408,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         if let Some((remark, saved_at)) = &displaced {
             self.report.note_remark(*remark, saved_at);
         }
-        if !entry.is_folder() {
-            self.report.written.note(&entry.path);
-        }
+        self.report_written(entry);
 
         let kind = self.arrival.kind();
         let is_new = entry.base.is_none() && change.verdict != DeliveryVerdict::Done;

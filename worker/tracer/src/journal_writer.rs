@@ -3,6 +3,9 @@
 //! It only reports, and `lote make` decides what the events mean. Reads are buffered, and the buffer
 //! is written before each first write of the task. If the journal cannot be written, it stays
 //! without its end, and the task counts as not observed.
+//!
+//! A power cut may keep a write and lose its event. That does no harm if the next attempt simply
+//! overwrites the file, so the journal is synced only before the other writes.
 
 use crate::TraceSettings;
 use crate::operation::{Access, OpenFlags, Operation, Witness};
@@ -27,6 +30,7 @@ const SMALL_BYTES_MAX: u64 = 1 << 20;
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 const NODE_FILE_REASON: &str =
     "it reads an application package or another file of its node, which only --store compares";
+const RENAMED_FOLDER_REASON: &str = "it renames a folder that it may not list";
 
 pub struct JournalWriter {
     places: Places,
@@ -44,7 +48,8 @@ pub struct JournalWriter {
 
     /// The folder of the task's node, and the task's own directory in it.
     node_folders: Option<[Vec<u8>; 2]>,
-    has_read_node_file: bool,
+    /// Why the journal lacks something that the task has done.
+    blindness: Option<&'static str>,
 
     commands: BTreeSet<Vec<u8>>,
     /// The arguments of the task's first process, which its subshells share.
@@ -105,7 +110,7 @@ impl Witness for JournalWriter {
         }
         self.written = written;
 
-        if let Some(reason) = blindness.or(self.has_read_node_file.then_some(NODE_FILE_REASON)) {
+        if let Some(reason) = blindness.or(self.blindness) {
             self.add(&Event::Blind(reason.to_owned()));
         }
         self.add(&Event::End);
@@ -151,7 +156,7 @@ impl JournalWriter {
             listed: BTreeSet::new(),
             written: BTreeMap::new(),
             node_folders,
-            has_read_node_file: false,
+            blindness: None,
             commands: BTreeSet::new(),
             shell_arguments: None,
         };
@@ -217,7 +222,10 @@ impl JournalWriter {
                 continue;
             }
             self.note_real(typed_target, &target, &replaced, Usage::MakeFolder);
-            let names = disk::list(&source_path).unwrap_or_default();
+            let Ok(names) = disk::list(&source_path) else {
+                self.blindness = Some(RENAMED_FOLDER_REASON);
+                continue;
+            };
             remaining.extend(names.iter().map(|name| (join(&source, name), join(&target, name))));
         }
     }
@@ -274,8 +282,10 @@ impl JournalWriter {
         }
         if let (Some([node, own]), Found::File(_)) = (&self.node_folders, found)
             && matches!(usage, Usage::Read | Usage::Execute)
+            && below(real, node).is_some()
+            && below(real, own).is_none()
         {
-            self.has_read_node_file |= below(real, node).is_some() && below(real, own).is_none();
+            self.blindness = Some(NODE_FILE_REASON);
         }
 
         let Some((area, path)) = self.places.classify(real) else { return };
@@ -295,9 +305,31 @@ impl JournalWriter {
         let route = self.route(area, typed, real);
         self.add(&Event::Used { path: path.to_vec(), usage, before, route });
         self.version += 1;
-        if usage.is_write() {
-            self.written.entry(real.to_vec()).or_default();
-            self.flush();
+        if !usage.is_write() {
+            return;
+        }
+
+        self.written.entry(real.to_vec()).or_default();
+        self.flush();
+        if self.must_survive_power_cut(real, path, usage) {
+            self.file.take_if(|file| file.sync_data().is_err());
+        }
+    }
+
+    /// Whether the next attempt could build on this write: by adding to the file again, by editing
+    /// it again, or by skipping its work because the file exists.
+    fn must_survive_power_cut(&self, real: &[u8], path: &[u8], usage: Usage) -> bool {
+        let mut folders = split(path).0.split(|byte| *byte == b'/');
+        if self.places.is_temporary(path) || folders.any(|name| name.starts_with(b".")) {
+            return false;
+        }
+
+        let has_used = |usage| self.used.contains(&(real.to_vec(), usage));
+        let has_looked = has_used(Usage::Look) || has_used(Usage::Read);
+        match usage {
+            Usage::Append => has_looked || !(has_used(Usage::Replace) || path.ends_with(b".log")),
+            Usage::Replace | Usage::Amend => has_looked,
+            _ => false,
         }
     }
 

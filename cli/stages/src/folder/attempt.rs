@@ -369,6 +369,13 @@ impl PathUse {
         earlier.any(|usage| matches!(usage, Usage::Read | Usage::Execute))
     }
 
+    /// Whether the task has read the former content before it added to it. In `fit >> all; sort all`,
+    /// the read comes too late to keep a row from being added twice.
+    pub fn may_resume(&self) -> bool {
+        let is_content_use = |usage: &&Usage| !matches!(usage, Usage::Look | Usage::Amend);
+        matches!(self.usages.iter().find(is_content_use), Some(Usage::Read | Usage::Execute))
+    }
+
     fn only_appends(&self) -> bool {
         self.usages.contains(&Usage::Append)
             && self.usages.iter().all(|usage| matches!(usage, Usage::Append | Usage::Look))

@@ -7,7 +7,7 @@
 use super::attempt::Attempt;
 use super::files::FolderFiles;
 use super::paths::{FilePath, parents};
-use super::record::{Content, ListingPurpose, Outcome, Reads, Run, WriteKind};
+use super::record::{Content, ListingPurpose, Outcome, Reads, Run, WriteKind, Written};
 use lote_shared::snapshots::index::split;
 use std::collections::BTreeSet;
 
@@ -72,9 +72,13 @@ impl<'a> Succession<'a> {
             }
 
             self.run.has_met_former_files = true;
+            // A power cut may have emptied a result after its task had succeeded.
+            let is_whole = |it: &Written| it.left == self.files.content(&path);
             let is_harmless = match self.attempt.uses.get(&path) {
-                _ if former.outcome != Outcome::Failed => !is_rewritten,
-                Some(usage) => usage.reads_former_content(),
+                _ if former.outcome != Outcome::Failed => {
+                    !is_rewritten && former.written.get(&path).is_some_and(is_whole)
+                }
+                Some(usage) => usage.may_resume(),
                 None => resumes,
             };
             if !(is_continued && is_harmless) {

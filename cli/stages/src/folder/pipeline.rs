@@ -3,6 +3,8 @@
 use super::files::FolderFiles;
 use super::paths::{FilePath, join};
 use super::record::{Content, Record, Run, Stage, Task, WriteKind, Written};
+use lote_shared::snapshots::index::split;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 pub struct Pipeline<'a> {
@@ -10,6 +12,8 @@ pub struct Pipeline<'a> {
     pub files: &'a dyn FolderFiles,
     /// The runs that have written each path, the latest first.
     writers: HashMap<&'a [u8], Vec<Writer<'a>>>,
+    /// The names of those paths, by their folders.
+    results_by_folder: OnceCell<HashMap<FilePath, Vec<Vec<u8>>>>,
     /// The stages on which each one builds, directly or not.
     upstream: BTreeMap<&'a str, BTreeSet<&'a str>>,
 }
@@ -51,7 +55,7 @@ impl<'a> Pipeline<'a> {
 
         let names = record.stages.keys();
         let upstream = names.map(|name| (name.as_str(), find_upstream(record, name))).collect();
-        Pipeline { record, files, writers, upstream }
+        Pipeline { record, files, writers, results_by_folder: OnceCell::new(), upstream }
     }
 
     /// The view of the stage that this command runs.
@@ -65,6 +69,27 @@ impl<'a> Pipeline<'a> {
 
     pub fn writers(&self, path: &[u8]) -> &[Writer<'a>] {
         self.writers.get(path).map_or(&[], Vec::as_slice)
+    }
+
+    /// The names in a folder. A network file system may answer with a listing from its cache, which
+    /// lacks the results that another machine has written since.
+    pub fn list(&self, folder: &[u8]) -> BTreeSet<Vec<u8>> {
+        let results_by_folder = self.results_by_folder.get_or_init(|| {
+            let mut by_folder: HashMap<FilePath, Vec<Vec<u8>>> = HashMap::new();
+            for (folder, name) in self.writers.keys().map(|path| split(path)) {
+                by_folder.entry(folder.to_vec()).or_default().push(name.to_vec());
+            }
+            by_folder
+        });
+
+        let mut names = BTreeSet::from_iter(self.files.list(folder));
+        for name in results_by_folder.get(folder).into_iter().flatten() {
+            if !names.contains(name) && self.files.content(&join(folder, name)) != Content::Missing
+            {
+                names.insert(name.clone());
+            }
+        }
+        names
     }
 
     /// The latest run that has left the path as it is today.

@@ -167,7 +167,7 @@ impl<'a> Planner<'a> {
 
     fn compare_listing(&mut self, folder: &[u8], listing: &Listing) -> Option<Reason> {
         let view = self.view;
-        let names = view.files().list(folder).into_iter();
+        let names = view.pipeline.list(folder).into_iter();
         let today: BTreeSet<Vec<u8>> = names.filter(|name| listing.purpose.counts(name)).collect();
 
         for name in listing.names.symmetric_difference(&today) {

@@ -19,8 +19,9 @@ use lote_types::protocol::codec;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-const NO_JOURNAL: &str = "its machine cannot observe tasks, it does not run as your user, or it \
-                          starts a set-user-ID program or a sandbox";
+const NO_JOURNAL: &str = "its machine cannot observe tasks, it does not run as your user, it \
+                          cannot write to .lote-make/journals, or it starts a set-user-ID program \
+                          or a sandbox";
 
 /// What the cluster says about a job that has ended.
 #[derive(Debug, Default)]

@@ -19,6 +19,8 @@ use std::convert::Infallible;
 struct Folder {
     versions: BTreeMap<FilePath, u8>,
     last_version: u8,
+    /// The files that are missing from the listings, as on a network file system with a cache.
+    unlisted: BTreeSet<FilePath>,
 }
 
 #[derive(Default)]
@@ -40,7 +42,8 @@ impl FolderFiles for Folder {
     }
 
     fn list(&self, folder: &[u8]) -> Vec<Vec<u8>> {
-        let paths = self.versions.keys().map(|path| split(path));
+        let paths =
+            self.versions.keys().filter(|it| !self.unlisted.contains(*it)).map(|it| split(it));
         paths.filter(|(above, _)| *above == folder).map(|(_, name)| name.to_vec()).collect()
     }
 
@@ -121,7 +124,8 @@ impl Folder {
 }
 
 impl Project {
-    /// Runs the only task of a stage, and returns the kind of its stop.
+    /// Runs the only task of a stage, and returns the kind of its stop. The steps of its failed
+    /// attempts each end in a semicolon.
     fn run(&mut self, name: &str, steps: &str) -> Option<&'static str> {
         let values = TaskValues::default();
         let stage = self.record.stage_mut(name);
@@ -136,7 +140,7 @@ impl Project {
         let task = PendingTask { id: "1".into(), values, command: Digest(1), line: String::new() };
         self.record.stage_mut(name).job =
             Some(PendingJob { tasks: vec![task], ..PendingJob::default() });
-        let journal = self.folder.perform(steps);
+        let journals = Vec::from_iter(steps.split(';').map(|steps| self.folder.perform(steps)));
         let context = JobContext {
             files: &self.folder,
             machines: &["here".to_owned()],
@@ -146,7 +150,7 @@ impl Project {
         };
         let end = JobEnd { unsuccessful: BTreeSet::new(), was_followed: true };
         let Ok(()) = settle(&mut self.record, name, &end, &context, |_| {
-            Ok::<_, Infallible>(vec![journal.clone()])
+            Ok::<_, Infallible>(journals.clone())
         });
 
         let pipeline = Pipeline::new(&self.record, &self.folder);
@@ -209,6 +213,19 @@ fn a_rerun_stops_if_a_former_file_may_have_reached_its_result() {
 }
 
 #[test]
+fn a_retry_may_resume_from_a_file_only_if_it_reads_it_first() {
+    for (steps, expected) in [
+        ("write:out; write:out", None),
+        ("append:out; read:out append:out", None),
+        ("append:out; append:out", Some("usedFormer")),
+        ("append:out; append:out read:out", Some("usedFormer")),
+        ("write:out; look:out", Some("usedFormer")),
+    ] {
+        assert_eq!(Project::default().run("a", steps), expected, "{steps}");
+    }
+}
+
+#[test]
 fn the_results_of_later_stages_do_not_count_but_outdated_earlier_ones_do() {
     let mut project = Project::default();
     project.folder.write("in");
@@ -219,6 +236,18 @@ fn the_results_of_later_stages_do_not_count_but_outdated_earlier_ones_do() {
     project.folder.write("in");
     assert_eq!(project.run("second", "read:a write:b"), Some("earlierOutdated"));
     assert_eq!(project.run("first", "read:in read:b write:a"), Some("circle"));
+}
+
+#[test]
+fn a_result_counts_although_a_cached_listing_lacks_it() {
+    let mut project = Project::default();
+    project.run("first", "write:out/a");
+    project.run("merge", "list:out read:out/a write:all");
+
+    project.folder.unlisted.insert(b"out/b".to_vec());
+    project.run("first", "write:out/a write:out/b");
+    assert_eq!(project.run("merge", "list:out read:out/a write:all"), None);
+    assert!(!project.is_current("merge"));
 }
 
 #[test]
