@@ -317,7 +317,7 @@ def test_a_conflict_is_resolved_after_a_restart(own_cluster, tmp_path, gate, com
 
 def test_local_inputs_reach_only_their_own_tasks_and_user(user, lab, tmp_path):
     user.write({"reads/a.fq": "a", "reads/b.fq": "b", "reads/.hidden": "", "ref": "r", "scans/x/1": "1"})
-    stage = "make found@@ --each reads/*.fq --input ./ref --store {/.}.list 'ls ref reads/* >{/.}.list'"
+    stage = "make found@@ --each reads/*.fq --input ./ref --ignore reads --store {/.}.list 'ls ref reads/* >{/.}.list'"
     assert "ls ref" in user(with_options(stage, "--dry-run")) and "lote-inputs" not in user("storage ls")
     user(stage)
     assert user.files("found@@") == {"a.list": "reads/a.fq\nref\n", "b.list": "reads/b.fq\nref\n"}

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import shutil
 import sys
+import tempfile
 import zipfile
 from pathlib import Path
 
@@ -40,7 +42,7 @@ STEPS = [
     ("echo BIAS=1 >local_settings.py", "`local_settings.py` has appeared"),
     ("printf '[fit]\\nrate=9\\n' >~/.fitrc", ".fitrc` has appeared"),
     ("echo new >~/data", "data` has changed"),
-    ("export STEPS=200", "the variable STEPS has changed"),
+    ("export STEPS=200", "the variable STEPS has changed, which `fit.py` may read"),
 ]
 
 
@@ -71,6 +73,72 @@ def test_a_stage_that_lacked_a_file_is_not_current(ann):
     stage = "cd sub; lote make sum --store r %s 'cat out/a.n >r || true'"
     assert "--input ./FOLDER/" in ann(stage % "", 1)
     ann(stage % "--input ./out/" + " && lote storage cp lote:sum/r r && grep 5 r")
+
+
+def test_a_stage_fails_if_a_task_lists_a_folder_of_which_it_got_a_part(ann):
+    ann("lote up --detach; mkdir fq; touch fq/a_1 fq/a_2 fq/b_2")
+    stage = "lote make mates --each 'fq/*_1' --store r %s 'cat fq/* >r'"
+
+    assert "listed `fq`, but was not sent your file `fq/a_2` (likewise `fq/b_2`)" in ann(stage % "", 1)
+    assert "0 to run" in ann(stage % "--ignore fq")
+    ann(stage % "--input ./fq/")
+
+
+def test_in_a_lab_a_stage_fails_if_its_task_may_not_read_what_its_user_can(user):
+    with tempfile.TemporaryDirectory() as shared:
+        os.chmod(shared, 0o755)
+        Path(shared, "closed").mkdir(0o700)
+        Path(shared, "closed/a").touch()
+        Path(shared, "private").touch(0o600)
+
+        line = f"'cd {shared}; ls closed || test -e closed/a || test -r private || test -e closed/b || touch ~/r'"
+        stage = f"make denied@@ --store r --ignore $HOME %s {line}"
+        said = user(stage % "", 1)
+        assert set(re.findall(rf"`{shared}/(\S+?)`", said)) == {"closed", "closed/a", "private"}, said
+        assert "0 to run" in user(stage % f"--ignore {shared}")
+
+
+def test_a_failed_task_names_the_file_that_it_lacked_and_is_not_skipped(ann):
+    ann("lote up --detach; echo 1 >b.ini")
+    line = "'test {} = a || cat {}.ini; touch {}.r' ::: a"
+    stage = f"lote make fit --skip-failed --store {{}}.r {line}"
+
+    assert "looked for `b.ini`" in ann(f"{stage} b", 1)
+    assert "has skipped 1 failed input" in ann(f"{stage} c")
+    job = "lote submit --wait --store r --store-in lote:out --shell 'cat b.ini >r'"
+    assert "looked for `b.ini`" in ann(job, 1)
+
+
+def test_an_input_replaces_a_program_that_would_be_sent_by_guess(ann):
+    ann("lote up --detach; echo 'echo old' >sim; lote make build --store sim 'echo echo new >sim'")
+    stage = "lote make use --input lote:build/ --store r --store-in ./out %s 'sh sim >r'"
+
+    ann(stage % "")
+    assert ann("cat out/r") == "new\n"
+    assert "your local `sim`" in ann(stage % "--file sim --", 1)
+
+
+def test_tasks_that_list_their_common_folder_store_its_names_once(ann):
+    ann("lote up --detach; mkdir fit ~/data; cd ~/data; touch $(seq -f '%g.with-a-long-name' 300)")
+    stage = "cd fit; lote make first --array 1-12 --store {}.r 'cat ~/data/{}.* >{}.r'"
+    ann(stage)
+
+    large = ann("lote storage cp lote:lote-reads lists >/dev/null 2>&1; grep -rl 300.with lists")
+    assert len(large.split()) <= 4
+    assert "0 to run" in ann(stage)
+    assert "12 to run" in ann(f"touch ~/data/new; {stage}".replace("--store", "--dry-run --store"))
+
+
+@pytest.mark.parametrize("options", ["", "--store r"])
+def test_a_folder_remembers_a_variable_that_its_stages_ignore(ann, options):
+    ann("lote up --detach; echo 'echo $NOISE' >fit.sh")
+    stage = f"lote make fit {options} %s 'sh fit.sh >r'"
+    ann(f"NOISE=1 {stage % ''}")
+    assert "NOISE has changed, which `fit.sh` may read" in ann(f"NOISE=2 {stage % '--dry-run'}")
+
+    ann("lote make --ignore '$NOISE'")
+    assert "0 to run" in ann(f"NOISE=2 {stage % ''}")
+    assert "1 to run" in ann(f"NOISE=2 {stage % '--env NOISE'}")
 
 
 def test_a_stage_notices_edits_of_what_its_task_has_made(ann):
@@ -156,6 +224,17 @@ def test_a_later_stage_notices_a_change_of_what_an_earlier_one_was_sent(ann, sou
     said = ann(f"echo 'echo new' >{source}; {second}", 1)
     assert f"job `first` is outdated, because `{source}` has changed" in said
     ann(f"{first}; {second}")
+
+
+def test_a_dry_run_names_each_earlier_stage_that_has_a_new_input(ann):
+    ann("lote up --detach; mkdir -p texts scans/a other; touch texts/a scans/a/x")
+    ann("lote make texts --each texts/ --store {/}.t 'touch {/}.t'")
+    ann("lote make scans --each-folder scans --store {/}.s 'touch {/}.s'")
+    merge = "cd other; lote make merge --dry-run --input lote:texts/ --input lote:scans/ --store r 'touch r'"
+    assert "outdated" not in ann(merge)
+
+    said = ann(f"mkdir scans/b; touch texts/b scans/b/x; {merge}")
+    assert "texts/b` has appeared" in said and "scans/b` has appeared" in said
 
 
 def test_array_tasks_get_their_numbers_and_run_again_if_they_read_a_changed_bound(ann):

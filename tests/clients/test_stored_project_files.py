@@ -69,7 +69,7 @@ def test_a_merge_names_the_download_of_a_result_that_is_gone(project):
 
 
 @pytest.mark.parametrize(
-    ("download", "search"), [("gone.txt.n", 'ls | grep -F ".n"'), ("got/a.txt.n", 'grep -rl . --include "*.n" | sort')]
+    ("download", "search"), [("gone.txt.n", 'ls | grep "[.]n$"'), ("got/a.txt.n", 'grep -rl . --include "*.n" | sort')]
 )
 def test_a_merge_that_searches_its_folder_fails_if_it_reads_such_a_download(project, download, search):
     project(f"{SUBMIT} --id count --each lote:data/ --store {{}}.n --store-in lote:counts --shell 'echo {{}} >{{}}.n'")

@@ -114,7 +114,7 @@ pub struct SubmitArguments {
     #[arg(long, value_name = "STAGE")]
     as_is: Vec<String>,
     #[command(flatten)]
-    observe: ObserveArguments,
+    pub observe: ObserveArguments,
     /// Run one task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. The number
     /// replaces `{}` in the command, and is also in LOTE_ARRAY_INDEX
     #[arg(long)]

@@ -71,6 +71,10 @@ impl LocalFiles for DiskFiles {
         self.found.entry(path.to_owned()).or_insert_with(|| self.shared_folders.look(path)).clone()
     }
 
+    fn may_read(&mut self, path: &Path) -> bool {
+        disk::may_read(path)
+    }
+
     fn list(&mut self, folder: &Path) -> Option<Vec<Vec<u8>>> {
         disk::list(folder).ok()
     }
@@ -102,8 +106,10 @@ impl LocalFiles for DiskFiles {
     }
 
     fn is_only_touched(&mut self, path: &Path, earlier: FileStamp) -> bool {
-        let known = self.cache.recall(&version_key(path, earlier));
-        known.is_some() && self.is_small(path) && self.content(path) == known
+        match self.cache.recall(&version_key(path, earlier)) {
+            Some(known) => self.is_small(path) && self.content(path) == Some(known),
+            None => self.shared_folders.metadata(path).is_ok_and(|it| is_only_linked(&it, earlier)),
+        }
     }
 
     fn text(&mut self, path: &Path) -> Option<Vec<u8>> {
@@ -138,6 +144,13 @@ pub(crate) fn hash_file(path: &Path, metadata: &Metadata) -> io::Result<FileCont
     }
 }
 
+/// Package managers install a file again by a hard link, which changes only the time of its last
+/// change.
+fn is_only_linked(today: &Metadata, earlier: FileStamp) -> bool {
+    let changed_ns = earlier.changed_ns;
+    today.nlink() > 1 && earlier == FileStamp { changed_ns, ..disk::stamp(today) }
+}
+
 fn version_key(path: &Path, stamp: FileStamp) -> PathBuf {
     let FileStamp { inode, bytes, modified_ns, changed_ns } = stamp;
     path.join(format!("{inode} {bytes} {modified_ns} {}", changed_ns.unwrap_or(0)))
@@ -153,4 +166,26 @@ fn open_regular(path: &Path, flags: OFlags) -> io::Result<(File, Metadata)> {
 
     let flags = flags | OFlags::NONBLOCK | OFlags::NOCTTY;
     Ok((File::options().read(true).custom_flags(flags.bits().cast_signed()).open(path)?, metadata))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn a_new_hard_link_is_no_change_of_a_file_whose_hash_is_unknown() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("model");
+        fs::write(&path, "one").unwrap();
+        let earlier = FileStamp { changed_ns: Some(1), ..disk::stamp(&path.metadata().unwrap()) };
+        let is_only_touched = || DiskFiles::without_cache().is_only_touched(&path, earlier);
+        assert!(!is_only_touched());
+
+        fs::hard_link(&path, folder.path().join("copy")).unwrap();
+        assert!(is_only_touched());
+
+        fs::write(&path, "edited").unwrap();
+        assert!(!is_only_touched());
+    }
 }

@@ -13,7 +13,8 @@
 //! * The commands: `make` runs a stage, `tidy` prunes or drops stages, `overview` lists them, and
 //!   `history` shows how a file was made.
 //! * What they share: `tasks` reads a command's tasks, `jobs` awaits a job, `set_aside` moves
-//!   files, and `workspace` holds the locked record. `disk` looks at the files.
+//!   files, `ignored_variables` keeps those of the whole folder, and `workspace` holds the locked
+//!   record. `disk` looks at the files.
 //! * The rules, which are pure: `settle`, with `former_files` and `attempt`, adds a job's journals
 //!   to the record. `stops` and `plan` judge a stage, through the relations of `pipeline`.
 //! * Their data: `files`, `record` and `paths`.
@@ -23,6 +24,7 @@ mod disk;
 mod files;
 mod former_files;
 pub mod history;
+pub(crate) mod ignored_variables;
 mod jobs;
 pub(crate) mod make;
 pub(crate) mod overview;

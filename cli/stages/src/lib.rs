@@ -2,8 +2,8 @@
 //! only those below it.
 //!
 //! * [`make`]: the options of `lote make`, which choose between the two kinds of stage.
-//! * [`folder`]: stages in the user's folder.
 //! * [`stored`]: jobs and stages whose inputs and results are in the cluster's storage.
+//! * [`folder`]: stages in the user's folder.
 //! * `shell_line`: makes a stage's line fail when one of its commands fails.
 //! * `disk_files`: this machine's files, as a comparison sees them.
 

@@ -18,6 +18,7 @@ use lote_jobs::submit::lists;
 use lote_jobs::submit::{DirectiveUse, JobDescription, SubmitArguments, SubmittingCommand};
 use lote_terminal::output::OutputFormat;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, is_container_name};
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 /// The length of the longest name of a container.
@@ -26,6 +27,8 @@ const NAME_BYTES_MAX: usize = 63;
 /// The ids of the arguments that a command without a line may have.
 const OPTIONS_WITHOUT_LINE: [&str; 7] =
     ["stage", "prune", "drop", "dry_run", "output", "data_dir", "no_stdin"];
+/// The same for a command that only tells the folder to ignore variables.
+const OPTIONS_FOR_IGNORING: [&str; 4] = ["ignore", "dry_run", "data_dir", "no_stdin"];
 
 /// The ids of the options that a stage in the user's folder lacks, with the reasons.
 const OPTIONS_OF_STORED_STAGES: [(&[&str], &str); 5] = [
@@ -99,6 +102,10 @@ enum Request {
         tidying: Tidying,
         is_dry_run: bool,
     },
+    IgnoreVariables {
+        names: BTreeSet<String>,
+        is_dry_run: bool,
+    },
     Folder(Box<FolderStage>),
     /// A stage with `--store`, and the folder to which its results are delivered.
     Stored(Box<JobDescription>, Option<LocalFolder>),
@@ -110,6 +117,9 @@ pub fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
         match request {
             Request::Overview(output) => folder::overview::print(output).await,
             Request::Tidy { tidying, is_dry_run } => folder::tidy::run(tidying, is_dry_run).await,
+            Request::IgnoreVariables { names, is_dry_run } => {
+                folder::ignored_variables::add(names, is_dry_run)
+            }
             Request::Folder(stage) => folder::make::run(*stage).await,
             Request::Stored(job, local_folder) => stored::make::run(*job, local_folder).await,
         }
@@ -132,7 +142,8 @@ fn adapt_option(option: Arg) -> Arg {
         ),
         "ignore" => option.help(
             "Do not run tasks again, or stop, because of this file, folder or variable, e.g. \
-             `cache/` or '$SEED'; can be repeated",
+             `cache/` or '$SEED'; can be repeated. Without a stage, all stages of this folder \
+             ignore the variable from now on",
         ),
         "store_in" => option.value_name("./FOLDER|lote:PATH").help(
             "Also download the results into this local folder, or store them in another container \
@@ -179,8 +190,9 @@ impl MakeArguments {
         let MakeArguments { stage, drop, submit, .. } = self;
         let definition = MakeArguments::augment_args(Command::new("make"));
         let ids = definition.get_arguments().map(|argument| argument.get_id().as_str());
-        let is_plain =
-            ids.filter(|id| submit.typed.has(id)).all(|id| OPTIONS_WITHOUT_LINE.contains(&id));
+        let typed = Vec::from_iter(ids.filter(|id| submit.typed.has(id)));
+        let has_only = |allowed: &[&str]| typed.iter().all(|id| allowed.contains(id));
+        let is_plain = has_only(&OPTIONS_WITHOUT_LINE);
         let is_dry_run = submit.typed.has("dry_run");
 
         match stage {
@@ -191,6 +203,17 @@ impl MakeArguments {
                 Ok(Request::Tidy { tidying: Tidying::Prune(name), is_dry_run })
             }
             None if is_plain => Ok(Request::Overview(submit.common.output)),
+            None if has_only(&OPTIONS_FOR_IGNORING) => {
+                let names: BTreeSet<String> = submit.observe.ignored_variables().collect();
+                let is_name =
+                    |name: &String| !name.is_empty() && !name.contains(char::is_whitespace);
+                ensure!(
+                    names.iter().all(is_name) && submit.observe.ignored_paths().is_empty(),
+                    "without a stage, --ignore takes only variables, in single quotes as in \
+                     '$SEED'; add a path to the command of each stage that should ignore it"
+                );
+                Ok(Request::IgnoreVariables { names, is_dry_run })
+            }
             _ if submit.typed.has("files") => bail!(MissingLine::TakenForFile),
             _ => bail!(MissingLine::NotGiven),
         }
@@ -340,7 +363,9 @@ mod tests {
         match Typed::try_parse_from(words)?.make.into_request()? {
             Request::Folder(stage) => Ok(stage.job),
             Request::Stored(job, _) => Ok(*job),
-            Request::Overview(_) | Request::Tidy { .. } => bail!("no stage"),
+            Request::Overview(_) | Request::Tidy { .. } | Request::IgnoreVariables { .. } => {
+                bail!("no stage")
+            }
         }
     }
 
@@ -370,6 +395,8 @@ mod tests {
     fn mistakes_are_refused_with_their_remedies() {
         for (typed, expected) in [
             ("all", "`lote run make`"),
+            ("--ignore '$SEED' --ignore cache/", "takes only variables"),
+            ("fit --ignore '$SEED'", "a name and a line"),
             ("--each src/ 'touch o'", "a name and a line"),
             ("'touch o' ::: a", "nothing to run"),
             ("'a b' 'touch o'", "cannot name a stage"),

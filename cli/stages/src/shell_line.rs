@@ -103,7 +103,8 @@ pub(crate) fn explain_missing_results(failures: &[FailureSummary]) -> Option<&'s
     )
 }
 
-/// The hint for tasks without a project that may have failed for want of one.
+/// The hint for tasks without a project that may have failed for want of one, and were not
+/// observed.
 pub(crate) fn explain_missing_files(failures: &[FailureSummary]) -> Option<&'static str> {
     let lacks_file =
         |row: &FailureSummary| MISSING_FILE_MESSAGES.iter().any(|text| row.said.contains(text));

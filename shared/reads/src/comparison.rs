@@ -16,6 +16,7 @@ mod written;
 use crate::disk;
 use crate::list::{FileContent, FileStamp, ListPart};
 use crate::project::ProjectFiles;
+use absent_data::AbsentData;
 pub use changed_variables::ChangedVariables;
 pub use code::Suspects;
 use code::{CodeSearch, Question};
@@ -25,9 +26,12 @@ use lote_shared::snapshots::index::as_path;
 use lote_types::model::files::result_stamp::{Digest, ListId};
 use paths::PathComparison;
 pub use paths::{is_by_product_name, is_python_module};
-use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use unsent_files::UnsentFiles;
+
+/// No more wrong files are noted for one part of a list.
+const WRONG_FILES_MAX: usize = 4;
 
 /// Why a list is outdated.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,9 +41,19 @@ pub enum Change {
     Gone(PathBuf),
     /// The user's folder has this file, but the task looked for it in vain.
     Lacked(PathBuf),
+    /// The task has listed this file's folder, of which it got only other files.
+    Unlisted(PathBuf),
+    /// The user may read this path, but the task was not allowed to.
+    Denied(PathBuf),
+    /// The user's home has this path, but the task's `HOME` was its scratch folder.
+    AtHome(PathBuf),
     /// The task has taken this file of the project for one of its inputs.
     Mixed(PathBuf),
-    Variable(String),
+    Variable {
+        name: String,
+        /// The file that has the name, unless the line has it or it counts anyway.
+        named_in: Option<PathBuf>,
+    },
     /// The user's own code names this variable, which tasks do not get.
     Dropped(String),
     /// `PATH` finds another program of this name.
@@ -52,6 +66,25 @@ pub enum Change {
     Forced,
     /// The list itself is missing or damaged.
     Lost,
+}
+
+impl Change {
+    fn of_variable(name: &str) -> Change {
+        Change::Variable { name: name.to_owned(), named_in: None }
+    }
+
+    /// The file that the task would have seen in its user's folder and did not, or the reverse.
+    /// Another run would fare the same.
+    pub fn wrong_file(&self) -> Option<&Path> {
+        match self {
+            Change::Lacked(path)
+            | Change::Unlisted(path)
+            | Change::Denied(path)
+            | Change::AtHome(path)
+            | Change::Mixed(path) => Some(path),
+            _ => None,
+        }
+    }
 }
 
 /// What a path has today. A link is not followed.
@@ -69,6 +102,9 @@ pub enum Found {
 pub trait LocalFiles {
     fn look(&mut self, path: &Path) -> Found;
 
+    /// See [`disk::may_read`].
+    fn may_read(&mut self, path: &Path) -> bool;
+
     /// The names in a folder.
     fn list(&mut self, folder: &Path) -> Option<Vec<Vec<u8>>>;
 
@@ -84,7 +120,7 @@ pub trait LocalFiles {
     /// [`LocalFiles::is_only_touched`].
     fn remember(&mut self, path: &Path);
 
-    /// Whether the file is known to have had today's content when it had this stamp.
+    /// Whether only the file's metadata has changed since it had this stamp.
     fn is_only_touched(&mut self, path: &Path, earlier: FileStamp) -> bool;
 
     /// The text in which names are searched. It is empty for a large file that is no code, and
@@ -150,10 +186,16 @@ impl Surroundings {
 /// What only the command that submits a stage knows about it.
 #[derive(Debug, Default)]
 pub struct StageCommand {
-    /// The line, and the code among the common inputs.
+    /// The words of the command, or lines of shell.
     pub texts: Vec<Vec<u8>>,
+    /// The code among the inputs, by its path in a task's folder.
+    pub input_code: Vec<(PathBuf, Vec<u8>)>,
     /// The local files that are sent with the job.
     pub files: Vec<PathBuf>,
+    /// The local inputs of all tasks. They are searched only for variables.
+    pub local_inputs: Vec<PathBuf>,
+    /// The subfolders from which tasks get single local inputs.
+    pub input_folders: BTreeSet<PathBuf>,
     pub project: ProjectFiles,
     /// The files of the project that resemble those of an input folder.
     pub look_alikes: BTreeMap<PathBuf, Resemblance>,
@@ -173,7 +215,9 @@ pub struct StageCommand {
 pub struct Comparison {
     /// The outdated lists, each with one of its changes.
     pub changes: BTreeMap<ListId, Change>,
-    /// Whether more [`StageCommand::texts`] could have revealed more changes.
+    /// For some of those lists, several changes that have a [`Change::wrong_file`].
+    pub wrong_files: BTreeMap<ListId, Vec<Change>>,
+    /// Whether more [`StageCommand::input_code`] could have revealed more changes.
     pub has_searched_code: bool,
 }
 
@@ -201,9 +245,37 @@ impl Origin {
 /// What one part of a list shows by itself.
 #[derive(Default)]
 struct PartFindings {
-    change: Option<Change>,
+    changes: FoundChanges,
     /// These count if the code of the whole list names them.
     suspects: Suspects,
+}
+
+/// A wrong file fails its job, so no other change may hide it.
+#[derive(Clone, Default)]
+struct FoundChanges {
+    wrong_files: Vec<Change>,
+    other: Option<Change>,
+}
+
+impl FoundChanges {
+    fn add(&mut self, changes: impl IntoIterator<Item = Change>) {
+        for change in changes {
+            if change.wrong_file().is_none() {
+                self.other.get_or_insert(change);
+            } else if self.wrong_files.len() < WRONG_FILES_MAX {
+                self.wrong_files.push(change);
+            }
+        }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Change> {
+        self.wrong_files.iter().chain(&self.other)
+    }
+
+    /// One reason is enough to run a task, but after the run only a wrong file is.
+    fn are_enough(&self, has_run: bool) -> bool {
+        !self.wrong_files.is_empty() || (self.other.is_some() && !has_run)
+    }
 }
 
 /// Compares the lists of one stage with what exists today. `command` is `None` for an earlier
@@ -215,9 +287,8 @@ pub fn compare(
     command: Option<&StageCommand>,
     files: &mut dyn LocalFiles,
 ) -> Comparison {
-    let project = command.map(|command| &command.project);
     let written = written::find_own_paths(parts, surroundings, files);
-    let paths = PathComparison { surroundings, project, written, files_below: OnceCell::new() };
+    let paths = PathComparison { surroundings, command, written, unsent: UnsentFiles::default() };
 
     let mut findings = BTreeMap::new();
     for (digest, part) in parts {
@@ -231,20 +302,38 @@ pub fn compare(
         }
     }
 
+    let has_run = command.is_some_and(|command| command.has_run);
     let look_alikes = LookAlikes::new(parts, &paths, command);
+    let mut absent_data = AbsentData::new(parts, &paths);
     let mut search = CodeSearch::new(parts, &paths, command);
-    let mut changes = BTreeMap::new();
-    for list in lists {
-        let change = match (findings.get(&list.common), findings.get(&list.own)) {
-            (Some(common), Some(own)) => (own.change.clone().or_else(|| common.change.clone()))
-                .or_else(|| search.confirm(*list, list.own, &own.suspects, files))
-                .or_else(|| search.confirm(*list, list.common, &common.suspects, files))
-                .or_else(|| look_alikes.find_mixed(*list, &mut search, files)),
-            _ => Some(Change::Lost),
+    let mut comparison = Comparison::default();
+
+    for &list in lists {
+        let (Some(common), Some(own)) = (findings.get(&list.common), findings.get(&list.own))
+        else {
+            comparison.changes.insert(list, Change::Lost);
+            continue;
         };
-        changes.extend(change.map(|change| (*list, change)));
+
+        let mut found = own.changes.clone();
+        found.add(common.changes.iter().cloned());
+        found.add(absent_data.find_link_target(list, files));
+        for (digest, part) in [(list.own, own), (list.common, common)] {
+            if !found.are_enough(has_run) {
+                found.add(search.confirm(list, digest, &part.suspects, files));
+            }
+        }
+        if !found.are_enough(has_run) {
+            found.add(absent_data.find_neighbour(list, &mut search, files));
+            found.add(look_alikes.find_mixed(list, &mut search, files));
+        }
+
+        comparison.changes.extend(found.iter().next().map(|change| (list, change.clone())));
+        if !found.wrong_files.is_empty() {
+            comparison.wrong_files.insert(list, found.wrong_files);
+        }
     }
-    Comparison { changes, has_searched_code: search.has_searched }
+    Comparison { has_searched_code: search.has_searched, ..comparison }
 }
 
 fn judge_variables(
@@ -254,12 +343,12 @@ fn judge_variables(
     files: &mut dyn LocalFiles,
     findings: &mut PartFindings,
 ) {
-    let PartFindings { change, suspects } = findings;
+    let PartFindings { changes, suspects } = findings;
     if let Some(blindness) = &part.blindness {
         if blindness.sent != command.sent {
-            change.get_or_insert(Change::Sent);
+            changes.add([Change::Sent]);
         } else if blindness.is_temporary && !command.has_run {
-            change.get_or_insert(Change::Unobserved);
+            changes.add([Change::Unobserved]);
         }
     }
 
@@ -269,9 +358,9 @@ fn judge_variables(
         &command.ignored_variables,
         part.blindness.is_none(),
     );
-    *change = change.take().or(changed.certain.map(Change::Variable));
-    if changed.has_other_path {
-        *change = change.take().or_else(|| find_other_program(part, surroundings, command, files));
+    changes.add(changed.certain.as_deref().map(Change::of_variable));
+    if changed.has_other_path && changes.other.is_none() {
+        changes.add(find_other_program(part, surroundings, command, files));
     }
     suspects.extend(changed.suspects);
 

@@ -5,7 +5,7 @@ use crate::list::{FileContent, FileStamp};
 use lote_shared::clock;
 use lote_shared::snapshots::index::{EntryContent, modified_ns};
 use lote_types::model::files::result_stamp::{Digest, DigestHasher};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Access, Mode, OFlags};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
@@ -128,6 +128,12 @@ fn describe(path: &Path, metadata: io::Result<Metadata>) -> Found {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Found::Missing,
         Err(_) => Found::Other,
     }
+}
+
+/// Whether this process may read the file or list the folder. Links are followed.
+pub fn may_read(path: &Path) -> bool {
+    path.metadata().is_ok_and(|found| found.is_file() || found.is_dir())
+        && rustix::fs::access(path, Access::READ_OK).is_ok()
 }
 
 /// The names in a folder, in ascending order.

@@ -15,6 +15,8 @@ pub mod disk;
 pub mod journal;
 pub mod list;
 pub mod project;
+pub mod python_packages;
+pub mod shared_entries;
 pub mod trace;
 pub mod variables;
 pub mod words;

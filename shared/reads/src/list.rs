@@ -1,21 +1,28 @@
 //! The list of what one run of a task has read. It is a stored format, so its enums grow at the
 //! end. A list that cannot be decoded only makes its task run again.
+//!
+//! For an older client, that would happen after every run. So an entry with a fact that version 19
+//! lacks is stored inside a *carrier*: an entry that says that the task has written an impossible
+//! path. A client that does not know the fact sees only the carrier, which changes nothing.
 
-use lote_types::model::files::result_stamp::Digest;
+use lote_types::model::files::result_stamp::{Digest, ListId};
 use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const VERSION: u8 = 1;
 pub const BYTES_MAX: u64 = 128 << 20;
+/// Begins the path of a carrier, and no real one.
+const CARRIER_MARK: &[u8] = b"\0";
+const FAILURE_MARK_PREFIX: &str = "failed-";
 
 /// These folders hold the packages of an environment, wherever they are.
 const PACKAGE_FOLDERS: [&[u8]; 3] = [b"site-packages", b"dist-packages", b"node_modules"];
 /// Outside a task's folder, these hold installed software too.
 const INSTALLATION_FOLDERS: [&[u8]; 3] = [b"bin", b"lib", b"lib64"];
 
-/// One of the two parts of a list. The common part has the installed software, which most tasks of
-/// a job share, so that it is stored only once.
+/// One of the two parts of a list. The common part has the installed software, and
+/// [what else most tasks of a job have read](crate::shared_entries), so that it is stored once.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListPart {
     /// The secret that shows that the task has not run on a remote.
@@ -84,6 +91,14 @@ pub enum Fact {
     Present,
     /// A file that the task has both read and written, as it has left it. `None` if it is gone.
     Updated(Option<FileStamp>),
+
+    // Since version 20. These are stored in carriers.
+    /// The task was not allowed to reach, read or list the path.
+    Denied,
+    /// The names of the inputs in a subfolder that the task has listed, and has not written into.
+    InputListing(Vec<Vec<u8>>),
+    /// The task has opened this file of its project, which it may have found by a search.
+    Opened,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,7 +117,7 @@ pub struct FileStamp {
     pub changed_ns: Option<i64>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Listing {
     pub names: Vec<Vec<u8>>,
     /// Whether only Python's import has listed the folder.
@@ -111,7 +126,16 @@ pub struct Listing {
 
 impl ListPart {
     pub fn encode(&self) -> Result<Vec<u8>, codec::Error> {
-        codec::encode_within(VERSION, self, BYTES_MAX)
+        if !self.entries.iter().any(Entry::needs_carrier) {
+            return codec::encode_within(VERSION, self, BYTES_MAX);
+        }
+
+        let mut stored = self.clone();
+        for entry in stored.entries.iter_mut().filter(|entry| entry.needs_carrier()) {
+            let path = [CARRIER_MARK, &entry.encode()?].concat();
+            *entry = Entry { path, place: Place::Machine, fact: Fact::Written };
+        }
+        codec::encode_within(VERSION, &stored, BYTES_MAX)
     }
 
     /// Returns `None` unless the bytes are those that the digest names.
@@ -119,11 +143,35 @@ impl ListPart {
         if Digest::of([bytes]) != digest {
             return None;
         }
-        codec::decode(VERSION, bytes, BYTES_MAX).ok()
+
+        let mut part: ListPart = codec::decode(VERSION, bytes, BYTES_MAX).ok()?;
+        for entry in &mut part.entries {
+            if let Some(carried) = entry.path.strip_prefix(CARRIER_MARK)
+                && let Ok(carried) = codec::decode(VERSION, carried, BYTES_MAX)
+            {
+                *entry = carried;
+            }
+        }
+        Some(part)
+    }
+}
+
+impl Fact {
+    /// Whether the task has got nothing from the path.
+    pub fn is_absence(&self) -> bool {
+        matches!(self, Fact::Missing | Fact::Denied)
     }
 }
 
 impl Entry {
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, codec::Error> {
+        codec::encode_within(VERSION, self, BYTES_MAX)
+    }
+
+    fn needs_carrier(&self) -> bool {
+        matches!(self.fact, Fact::Denied | Fact::InputListing(_) | Fact::Opened)
+    }
+
     pub fn is_sent(&self) -> bool {
         matches!(self.place, Place::Task | Place::Project)
     }
@@ -138,8 +186,35 @@ impl Entry {
     }
 }
 
+/// A failed task has no result that could name its list, so a blob beside the parts does.
+pub fn failure_mark(list: ListId) -> String {
+    format!("{FAILURE_MARK_PREFIX}{list}")
+}
+
+/// Returns `None` unless the blob of this name is a [`failure_mark`].
+pub fn parse_failure_mark(blob: &str) -> Option<ListId> {
+    blob.rsplit('/').next()?.strip_prefix(FAILURE_MARK_PREFIX)?.parse().ok()
+}
+
 /// The end of a file's name from its last dot, unless that is its first letter.
 pub fn ending(name: &[u8]) -> Option<&[u8]> {
     let dot = name.iter().rposition(|byte| *byte == b'.').filter(|dot| *dot > 0)?;
     Some(&name[dot..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_facts_are_stored_as_ones_that_version_19_knows() {
+        let facts = [Fact::Denied, Fact::InputListing(vec![b"a".to_vec()]), Fact::Opened];
+        let entries = facts.map(|fact| Entry { path: b"in".to_vec(), place: Place::Task, fact });
+        let part = ListPart { entries: entries.into(), ..ListPart::default() };
+
+        let bytes = part.encode().unwrap();
+        let stored: ListPart = codec::decode(VERSION, &bytes, BYTES_MAX).unwrap();
+        assert!(stored.entries.iter().all(|entry| entry.fact == Fact::Written));
+        assert_eq!(ListPart::decode(Digest::of([&bytes]), &bytes), Some(part));
+    }
 }

@@ -87,6 +87,11 @@ impl TracedTask<'_> {
         if !entry.is_sent() || entry.fact == Fact::Missing {
             return Some(entry);
         }
+        if let Fact::InputListing(names) = entry.fact {
+            let names = self.without_project(&entry.path, names);
+            return (!names.is_empty())
+                .then_some(Entry { fact: Fact::InputListing(names), ..entry });
+        }
         if entry.place == Place::Task && !self.is_in_project {
             return None;
         }
@@ -97,9 +102,19 @@ impl TracedTask<'_> {
             Fact::Listing(listing) => {
                 Fact::Listing(Listing { names: self.project.names(&path), ..listing })
             }
+            Fact::Opened => self.project.fact(&path).and(Some(Fact::Opened))?,
             _ => self.project.fact(&path)?,
         };
         Some(Entry { fact, ..entry })
+    }
+
+    /// Leaves only the inputs among the names in a subfolder of the task.
+    fn without_project(&self, folder: &[u8], mut names: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+        if let Some((root, _)) = self.project.trees.first().filter(|_| self.is_in_project) {
+            let folder = root.join(as_path(folder));
+            names.retain(|name| self.project.fact(&folder.join(as_path(name))).is_none());
+        }
+        names
     }
 
     /// See [`Fact::ScratchListing`]. A project needs it too, because it leaves some files out.

@@ -2,8 +2,9 @@
 //! ([`lote_reads`]).
 
 use crate::transfer::{Error, Retries, UploadSink, retrying};
-use lote_reads::list::ListPart;
+use lote_reads::list::{ListPart, failure_mark};
 use lote_reads::project::ProjectFiles;
+use lote_reads::shared_entries::SharedEntries;
 use lote_shared::machine_id;
 use lote_types::model::Producer;
 use lote_types::model::files::result_stamp::{Digest, ListId, ListTarget};
@@ -19,6 +20,8 @@ use std::sync::Arc;
 const REMEMBERED_MAX: usize = 100_000;
 /// Decoding the indexes of a project can take longer than a task.
 const KEPT_PROJECTS_MAX: usize = 4;
+/// The entries of no more runs are counted at once.
+const COUNTED_RUNS_MAX: usize = 16;
 
 /// What a host remembers about the observed tasks that it has run.
 pub(crate) struct ReadLists {
@@ -30,6 +33,16 @@ pub(crate) struct ReadLists {
     /// The runs of which a task could not work under the tracer.
     untraceable: Mutex<BTreeSet<u64>>,
     projects: Mutex<VecDeque<(Digest, Arc<ProjectFiles>)>>,
+    /// The run that had the latest list comes first.
+    shared_entries: Mutex<VecDeque<(u64, SharedEntries)>>,
+}
+
+/// What names a list, so that the client finds it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ListOwner {
+    Results,
+    /// See [`failure_mark`].
+    FailedTask,
 }
 
 /// A part of a list, as it is stored.
@@ -43,12 +56,12 @@ impl EncodedPart {
         let bytes = part.encode().map_err(io::Error::other)?;
         Ok(EncodedPart { digest: Digest::of([&bytes]), bytes })
     }
+}
 
-    fn to_file(&self) -> io::Result<File> {
-        let mut file = File::from(rustix::fs::memfd_create("list", MemfdFlags::CLOEXEC)?);
-        file.write_all(&self.bytes)?;
-        Ok(file)
-    }
+fn to_file(bytes: &[u8]) -> io::Result<File> {
+    let mut file = File::from(rustix::fs::memfd_create("list", MemfdFlags::CLOEXEC)?);
+    file.write_all(bytes)?;
+    Ok(file)
 }
 
 impl ReadLists {
@@ -61,6 +74,7 @@ impl ReadLists {
             stored: Mutex::default(),
             untraceable: Mutex::default(),
             projects: Mutex::default(),
+            shared_entries: Mutex::default(),
         }
     }
 
@@ -94,23 +108,39 @@ impl ReadLists {
         Ok(files)
     }
 
+    /// Moves what the run's other tasks have read too into the common part. Blocks.
+    pub(super) fn move_shared_entries(&self, run: u64, common: &mut ListPart, own: &mut ListPart) {
+        if !SharedEntries::may_shrink(own) {
+            return;
+        }
+
+        let mut runs = self.shared_entries.lock();
+        let known = runs.iter().position(|(known, _)| *known == run).and_then(|at| runs.remove(at));
+        let (_, mut shared) = known.unwrap_or_default();
+        shared.move_to_common(common, own);
+
+        runs.push_front((run, shared));
+        runs.truncate(COUNTED_RUNS_MAX);
+    }
+
     /// Stores the common and the own part of a list, unless another task of the run has done so.
     pub(super) async fn store(
         &self,
         sink: &dyn UploadSink,
         target: &ListTarget,
         [common, own]: [EncodedPart; 2],
+        owner: ListOwner,
         producer: Option<Producer>,
         retries: Retries,
     ) -> Result<ListId, Error> {
-        let store = async |part: &EncodedPart| {
+        let store = async |name: String, part: &EncodedPart| {
             let key = (target.run, part.digest);
             if self.stored.lock().contains(&key) {
                 return Ok(());
             }
 
-            let name = format!("{}{}", target.prefix, part.digest);
-            let file = Arc::new(part.to_file().map_err(Error::Read)?);
+            let name = format!("{}{name}", target.prefix);
+            let file = Arc::new(to_file(&part.bytes).map_err(Error::Read)?);
             let upload = || sink.upload(&target.url, &name, Arc::clone(&file), &[], producer);
             retrying(retries, upload).await?;
 
@@ -121,7 +151,17 @@ impl ReadLists {
             stored.insert(key);
             Ok::<(), Error>(())
         };
-        futures::try_join!(store(&common), store(&own))?;
-        Ok(ListId { common: common.digest, own: own.digest })
+        futures::try_join!(
+            store(common.digest.to_string(), &common),
+            store(own.digest.to_string(), &own)
+        )?;
+
+        let list = ListId { common: common.digest, own: own.digest };
+        if owner == ListOwner::FailedTask {
+            let name = failure_mark(list);
+            let mark = EncodedPart { digest: Digest::of([&name]), bytes: Vec::new() };
+            store(name, &mark).await?;
+        }
+        Ok(list)
     }
 }

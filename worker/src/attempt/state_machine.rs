@@ -289,7 +289,10 @@ impl AttemptMachine {
         survivors: u32,
     ) -> Vec<AttemptEffect> {
         let files = result.due_uploads(&self.settings);
-        if files.is_empty() {
+        let has_failed = matches!(result, ProcessResult::Exited(code) if code != 0);
+        let stores_reads =
+            has_failed && self.settings.last_try && self.settings.stores_failed_reads;
+        if files.is_empty() && !stores_reads {
             return self.finish(result.outcome(None), survivors);
         }
 

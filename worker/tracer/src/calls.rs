@@ -30,6 +30,8 @@ pub enum Call {
     LookAtLink(PathArgument),
     /// The argument at this position has `AT_*` flags.
     LookWithFlags(PathArgument, usize),
+    /// `access`. The rights follow the path.
+    TestRights(PathArgument),
     /// The flags follow the path.
     Open(PathArgument),
     /// A pointer to the flags follows the path.
@@ -73,8 +75,8 @@ const CALLS: &[(c_long, Call)] = &[
     (libc::SYS_newfstatat, Call::LookWithFlags(at(0), 3)),
     (libc::SYS_statx, Call::LookWithFlags(at(0), 2)),
     (libc::SYS_openat2, Call::OpenHow(at(0))),
-    (libc::SYS_faccessat, Call::Look(at(0))),
-    (libc::SYS_faccessat2, Call::Look(at(0))),
+    (libc::SYS_faccessat, Call::TestRights(at(0))),
+    (libc::SYS_faccessat2, Call::TestRights(at(0))),
     (libc::SYS_readlinkat, Call::LookAtLink(at(0))),
     (libc::SYS_chdir, Call::Enter(plain(0))),
     (libc::SYS_fchdir, Call::EnterDescriptor),
@@ -107,7 +109,7 @@ const OLDER_CALLS: &[(c_long, Call)] = &[
     (libc::SYS_open, Call::Open(plain(0))),
     (libc::SYS_stat, Call::Look(plain(0))),
     (libc::SYS_lstat, Call::LookAtLink(plain(0))),
-    (libc::SYS_access, Call::Look(plain(0))),
+    (libc::SYS_access, Call::TestRights(plain(0))),
     (libc::SYS_readlink, Call::LookAtLink(plain(0))),
     (libc::SYS_getdents, Call::List),
     (libc::SYS_creat, Call::Create(plain(0))),

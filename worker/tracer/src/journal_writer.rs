@@ -60,7 +60,9 @@ impl Witness for JournalWriter {
                 self.note(thread, path, Access::Execute, Usage::Execute);
             }
             Operation::Look(path, access) => self.note(thread, path, access, Usage::Look),
-            Operation::SetMode(path) => self.note(thread, path, Access::Look, Usage::Look),
+            Operation::SetMode(path) | Operation::TestReading(path) => {
+                self.note(thread, path, Access::Look, Usage::Look);
+            }
             Operation::Open(path, flags) => self.open_file(thread, path, flags),
             Operation::List { folder, is_import } => self.list(thread, folder, is_import),
 

@@ -8,6 +8,8 @@ use lote_reads::trace::Trace;
 #[derive(Debug, Clone, Copy)]
 pub enum Operation<'a> {
     Look(&'a [u8], Access),
+    /// A look that asks whether the task may read the path.
+    TestReading(&'a [u8]),
     Open(&'a [u8], OpenFlags),
     /// The path is the kernel's name for a descriptor.
     EmptyOpenFile(&'a [u8]),
@@ -82,6 +84,11 @@ impl OpenFlags {
     /// Whether the task can read what the file has now.
     pub fn reads(self) -> bool {
         self.opens_content() && !self.empties() && !self.only_writes()
+    }
+
+    /// Whether the call needs the right to read a file or to list a folder.
+    pub fn needs_reading(self) -> bool {
+        !self.has(libc::O_PATH) && self.0 & 0b11 != libc::O_WRONLY
     }
 
     pub fn writes(self) -> bool {

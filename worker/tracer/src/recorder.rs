@@ -10,10 +10,12 @@ use crate::resolve::{Resolver, TaskRoot};
 use libc::pid_t;
 use lote_keeper::observers::messages::TaskDescription;
 use lote_reads::comparison::Found;
-use lote_reads::disk;
 use lote_reads::list::{Entry, Fact, FileContent, Listing, Place};
 use lote_reads::trace::Trace;
+use lote_reads::{disk, python_packages};
 use lote_shared::snapshots::index::{parents, split};
+use rustix::fs::Access as Rights;
+use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -33,6 +35,10 @@ pub struct Recorder {
     opened: BTreeSet<Vec<u8>>,
     /// The contents of those whose stamps would not show a further change.
     young_files: BTreeMap<Vec<u8>, FileContent>,
+    /// Like `opened`, for the files in the task's folder.
+    opened_in_task: BTreeSet<Vec<u8>>,
+    /// The paths of the machine that the task was not allowed to reach, read or list.
+    denied: BTreeSet<Vec<u8>>,
     commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// Grows whenever the trace may have changed.
     version: u64,
@@ -49,6 +55,7 @@ impl Witness for Recorder {
     fn record(&mut self, thread: pid_t, operation: Operation<'_>) {
         match operation {
             Operation::Look(path, access) => _ = self.read(thread, path, access),
+            Operation::TestReading(path) => _ = self.look_up_to_read(thread, path, Access::Look),
             Operation::Open(path, flags) => self.open(thread, path, flags),
             Operation::MakeName(path) | Operation::MakeFolder(path) | Operation::Remove(path) => {
                 self.write(thread, path, Access::Link);
@@ -95,6 +102,8 @@ impl Recorder {
             written: BTreeMap::new(),
             opened: BTreeSet::new(),
             young_files: BTreeMap::new(),
+            opened_in_task: BTreeSet::new(),
+            denied: BTreeSet::new(),
             commands: BTreeMap::new(),
             version: 0,
         }
@@ -108,8 +117,13 @@ impl Recorder {
         let access = flags.access();
         let is_missing = if flags.reads() {
             self.read_content(thread, path, access)
+        } else if flags.empties() {
+            false
+        } else if flags.needs_reading() {
+            let (_, is_missing) = self.look_up_to_read(thread, path, access);
+            is_missing
         } else {
-            !flags.empties() && self.read(thread, path, access)
+            self.read(thread, path, access)
         };
 
         let is_written = flags.empties() || flags.only_writes() || (is_missing && flags.creates());
@@ -134,7 +148,12 @@ impl Recorder {
 
     /// Like [`Recorder::read`], for a file whose bytes the task may read.
     fn read_content(&mut self, thread: pid_t, path: &[u8], access: Access) -> bool {
-        let (real, is_missing) = self.look_up(thread, path, access);
+        let (real, is_missing) = self.look_up_to_read(thread, path, access);
+        if let Some((Area::Task, listed)) = self.places.classify(&real)
+            && matches!(self.facts.get(listed), Some((_, Fact::Present)))
+        {
+            self.version += u64::from(self.opened_in_task.insert(listed.to_vec()));
+        }
 
         // A file that the task has overwritten without a look has no fact, and is no input.
         if self.facts.contains_key(&real) && self.opened.insert(real.clone()) {
@@ -159,8 +178,30 @@ impl Recorder {
         self.note_command(path);
         let (real, found) = self.resolve(thread, path, access);
         let is_missing = found == Found::Missing;
+        if found == Found::Other {
+            self.note_if_denied(&real, Rights::EXISTS);
+        }
         self.note(&real, found, access);
         (real, is_missing)
+    }
+
+    /// Like [`Recorder::look_up`], for a call that needs the right to read or to list.
+    fn look_up_to_read(&mut self, thread: pid_t, path: &[u8], access: Access) -> (Vec<u8>, bool) {
+        let (real, is_missing) = self.look_up(thread, path, access);
+        if !is_missing {
+            self.note_if_denied(&real, Rights::READ_OK);
+        }
+        (real, is_missing)
+    }
+
+    /// The observer has the rights of its task.
+    fn note_if_denied(&mut self, real: &[u8], rights: Rights) {
+        if matches!(self.places.classify(real), Some((Area::Machine, _)))
+            && self.denied.len() < self.paths_max
+            && rustix::fs::access(self.path(real), rights) == Err(Errno::ACCESS)
+        {
+            self.version += u64::from(self.denied.insert(real.to_vec()));
+        }
     }
 
     /// Notes a name that the task creates, empties or removes. The call may yet fail.
@@ -243,12 +284,22 @@ impl Recorder {
                 add(path, *place, content.map_or_else(|| fact.clone(), |it| Fact::Content(*it)));
             }
         }
-        let imports = ImportEvidence::new(&self.facts);
+        for path in self.denied.iter().filter(|path| !self.is_in_own_folder(path)) {
+            add(path, Place::Machine, Fact::Denied);
+        }
+        for path in self.opened_in_task.iter().filter(|path| self.may_have_searched_for(path)) {
+            add(path, Place::Task, Fact::Opened);
+        }
+
+        let imports = ImportEvidence::new(self);
         for (path, (place, listing)) in &self.listings {
             let is_import = imports.confirms(path, listing.is_import);
             let mut names = listing.names.clone();
-            // A file that the task makes later is not one that it lacks.
             if *place == Place::Task {
+                if !is_import && !path.is_empty() && self.written_names(path).next().is_none() {
+                    add(path, *place, Fact::InputListing(names.clone()));
+                }
+                // A file that the task makes later is not one that it lacks.
                 names.extend(self.written_names(path));
             } else if path.starts_with(b"/")
                 && (self.has_written(path) || self.is_in_own_folder(path))
@@ -266,6 +317,13 @@ impl Recorder {
             add(path, Place::Machine, fact);
         }
         Trace::Observed { entries, commands: self.commands.clone() }
+    }
+
+    /// Whether the task has listed both its own folder and that of this file in it.
+    fn may_have_searched_for(&self, path: &[u8]) -> bool {
+        let has_listed =
+            |folder: &[u8]| self.listings.get(folder).is_some_and(|(_, it)| !it.is_import);
+        has_listed(b"") && has_listed(split(path).0)
     }
 
     /// Whether a fact is about the task's surroundings, and not about its own work.
@@ -431,23 +489,25 @@ impl Recorder {
 /// What a task has read of Python's files. Other programs look at folders as an import does.
 struct ImportEvidence<'a> {
     folders_with_code: BTreeSet<&'a [u8]>,
-    reads_package_metadata: bool,
+    searches_packages: bool,
 }
 
 impl<'a> ImportEvidence<'a> {
-    fn new(facts: &'a BTreeMap<Vec<u8>, (Place, Fact)>) -> ImportEvidence<'a> {
+    fn new(Recorder { facts, listings, .. }: &'a Recorder) -> ImportEvidence<'a> {
         let existing = facts.iter().filter(|(_, (_, fact))| *fact != Fact::Missing);
-        let paths = existing.map(|(path, _)| split(path));
-        let code = paths.clone().filter(|(_, name)| name.ends_with(b".py"));
+        let code = existing.map(|(path, _)| split(path)).filter(|(_, name)| name.ends_with(b".py"));
+
+        let paths = facts.keys().map(Vec::as_slice);
+        let names = listings.iter().map(|(folder, (_, listing))| (&folder[..], &listing.names[..]));
         ImportEvidence {
             folders_with_code: code.map(|(folder, _)| folder).collect(),
-            reads_package_metadata: paths.clone().any(|(it, _)| it.ends_with(b".dist-info")),
+            searches_packages: python_packages::searches_all(paths, names),
         }
     }
 
     fn confirms(&self, folder: &[u8], looks_like_import: bool) -> bool {
         if folder.ends_with(b"/site-packages") || folder.ends_with(b"/dist-packages") {
-            return !self.reads_package_metadata;
+            return !self.searches_packages;
         }
         looks_like_import && self.folders_with_code.contains(folder)
     }

@@ -118,8 +118,9 @@ impl Resolver {
                     links.push((link, target));
                 }
                 last => {
-                    // The task wants the whole path, and not just its first missing folder.
-                    if last == Found::Missing && !remaining.iter().any(|name| name == b"..") {
+                    // The task wants the whole path, not just its first missing or closed folder.
+                    let is_unreached = matches!(last, Found::Missing | Found::Other);
+                    if is_unreached && !remaining.iter().any(|name| name == b"..") {
                         for name in remaining.iter().rev() {
                             real.push(b'/');
                             real.extend(name);

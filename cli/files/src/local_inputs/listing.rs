@@ -20,21 +20,30 @@ pub fn check_below_current_folder(path: &str) -> anyhow::Result<()> {
 
 /// The names of the local files that a selection may select, in order.
 pub fn list_candidates(selection: FileSelection<'_>, pattern: &str) -> anyhow::Result<Vec<String>> {
-    // A name such as `[2025] trip` is first taken as it is.
-    let is_literal = is_folder(pattern) && as_path(pattern).is_dir();
-    let root = if is_literal {
-        pattern
-    } else {
-        selection.prefix().trim_end_matches(|letter| letter != '/')
-    };
-    if !as_path(root).is_dir() {
-        bail!(
+    let base = Path::new("");
+    list_candidates_in(base, selection, pattern)?.with_context(|| {
+        let root = find_root(base, selection, pattern);
+        format!(
             "there is no folder `{root}` here; for stored files, write `{STORAGE_PREFIX}{pattern}`"
-        );
+        )
+    })
+}
+
+/// Like [`list_candidates`], for a pattern that begins at `base`. Returns `None` if the folder that
+/// it names is not there.
+pub fn list_candidates_in(
+    base: &Path,
+    selection: FileSelection<'_>,
+    pattern: &str,
+) -> anyhow::Result<Option<Vec<String>>> {
+    let root = find_root(base, selection, pattern);
+    let root_path = base.join(as_path(root));
+    if !root_path.is_dir() {
+        return Ok(None);
     }
 
     let names_hidden_folder = pattern[root.len()..].split('/').any(|part| part.starts_with('.'));
-    let LocalListing { files, folders } = list_folder(as_path(root), root, pattern, |folder| {
+    let LocalListing { files, folders } = list_folder(&root_path, root, pattern, |folder| {
         selection.may_select_below(folder) && (names_hidden_folder || is_visible(root, folder))
     })?;
 
@@ -50,7 +59,15 @@ pub fn list_candidates(selection: FileSelection<'_>, pattern: &str) -> anyhow::R
              remove it"
         );
     }
-    Ok(files)
+    Ok(Some(files))
+}
+
+/// The folder with which a pattern begins. A name such as `[2025] trip` is first taken as it is.
+fn find_root<'p>(base: &Path, selection: FileSelection<'p>, pattern: &'p str) -> &'p str {
+    if is_folder(pattern) && base.join(as_path(pattern)).is_dir() {
+        return pattern;
+    }
+    selection.prefix().trim_end_matches(|letter| letter != '/')
 }
 
 /// Whether a folder below `root` is not hidden, given that its parent is not.

@@ -7,6 +7,7 @@
 
 pub mod locale;
 mod named_paths;
+pub(super) mod replaced_files;
 
 use self::locale::InheritedLocale;
 use crate::local_programs;
@@ -133,11 +134,13 @@ pub struct LocalFiles {
 }
 
 /// Returns the job's digest. Adds the variables that the job inherits to those that the user has
-/// passed, and the programs that have to be sent to the other files. Blocks.
+/// passed, and the programs that have to be sent to the other files, except those that inputs have
+/// [`replaced`](replaced_files). Blocks.
 pub(super) fn prepare(
     job: &JobDescription,
     place: &PlaceArguments,
     code: &[String],
+    replaced: &BTreeSet<String>,
     environment: &mut BTreeMap<String, String>,
     command: &mut CommandWithFiles,
 ) -> anyhow::Result<LocalDigest> {
@@ -178,7 +181,8 @@ pub(super) fn prepare(
     let is_requested = |path: &Path| {
         job.files.files.iter().any(|file| normalize(path).starts_with(normalize(file)))
     };
-    command.files.by_name.retain(|_, source| match source {
+    command.files.by_name.retain(|name, source| match source {
+        FileSource::File(_) if replaced.contains(name) => false,
         FileSource::File(path) => !is_in_project(path) || is_requested(path),
         FileSource::Text(_) | FileSource::Sent(..) => true,
     });

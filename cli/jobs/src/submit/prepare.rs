@@ -5,7 +5,7 @@ use super::description::command_source::CommandSource;
 use super::expansion::stored_spec;
 use super::expansion::task_command::CommandWithFiles;
 use super::expansion::task_set::list_entries;
-use super::local_digest::{self, LocalDigest, LocalFiles};
+use super::local_digest::{self, LocalDigest, LocalFiles, replaced_files};
 use super::options::output;
 use super::options::output::PatternValues;
 use super::options::place_options::TaskVariables;
@@ -91,7 +91,8 @@ impl PreparedJob {
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(job, command, &tasks);
         let local = if job.is_stored {
-            local_digest::prepare(job, place, &code, &mut environment, &mut program)?
+            let replaced = replaced_files::find(client, job, &program.files, &code).await?;
+            local_digest::prepare(job, place, &code, &replaced, &mut environment, &mut program)?
         } else {
             LocalDigest::default()
         };

@@ -4,6 +4,7 @@ use super::files::FolderFiles;
 use super::paths::{FilePath, is_outside, is_within, parents};
 use super::record::{Content, Listing, ListingPurpose, Reads, Run, WriteKind, Written};
 use lote_reads::journal::{Event, Lister, Route, Sighting, SizeAndTime, Usage};
+use lote_reads::python_packages;
 use lote_reads::words::{self, Edges};
 use lote_shared::snapshots::index::split;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,8 +104,9 @@ impl Attempt {
         let code_folders: BTreeSet<&[u8]> =
             journal.uses.keys().filter(is_module).map(|path| split(path).0).collect();
 
-        let reads_package_metadata =
-            journal.uses.keys().any(|path| split(path).0.ends_with(b".dist-info"));
+        let listed = journal.listings.iter().map(|(folder, (names, ..))| (&folder[..], &names[..]));
+        let searches_packages =
+            python_packages::searches_all(journal.uses.keys().map(Vec::as_slice), listed);
 
         for (folder, (names, lister, route)) in &journal.listings {
             let is_comparable = journal.is_from_this_machine || job.shares(folder, *route);
@@ -118,7 +120,7 @@ impl Attempt {
             // Other programs may look at a folder as an import does.
             let has_code = folder.is_empty() || code_folders.contains(&folder[..]);
             let purpose = match lister {
-                _ if folder.ends_with(b"-packages") && !reads_package_metadata => {
+                _ if folder.ends_with(b"-packages") && !searches_packages => {
                     ListingPurpose::PythonImport
                 }
                 Lister::PythonImport if has_code => ListingPurpose::PythonImport,

@@ -30,7 +30,8 @@ pub enum Reason {
     Appeared(FilePath),
     Gone(FilePath),
     ResultChanged(FilePath),
-    Variable(String),
+    /// A variable, and the file that has its name.
+    Variable(String, Option<FilePath>),
     /// `PATH` finds another program of this name.
     Program(Vec<u8>),
 }
@@ -217,7 +218,7 @@ impl<'a> Planner<'a> {
         let earlier = stage.variables.get(&key)?;
         let changed = ChangedVariables::between(earlier, variables, ignored_variables, true);
         if let Some(name) = changed.certain {
-            return Some(Reason::Variable(name));
+            return Some(Reason::Variable(name, None));
         }
 
         let had_them = |run: &Run| run.variables == key;
@@ -231,7 +232,10 @@ impl<'a> Planner<'a> {
         }
 
         match self.search_code(&changed.suspects, had_them)? {
-            Change::Variable(name) => Some(Reason::Variable(name)),
+            Change::Variable { name, named_in } => {
+                let file = named_in.map(|path| path.into_os_string().into_encoded_bytes());
+                Some(Reason::Variable(name, file))
+            }
             _ => None,
         }
     }
@@ -253,7 +257,7 @@ impl<'a> Planner<'a> {
         let libraries = parts.iter().flat_map(|reads| &reads.libraries).map(|path| (path, true));
         let code: BTreeSet<(&FilePath, bool)> = files.chain(libraries).collect();
 
-        let found = code.into_iter().find_map(|(path, is_library)| {
+        code.into_iter().find_map(|(path, is_library)| {
             let file = Fact::Content(FileContent { hash: [0; 32], is_program: false });
             let entry = Entry {
                 path: path.clone(),
@@ -261,8 +265,7 @@ impl<'a> Planner<'a> {
                 fact: if is_library { Fact::Library } else { file },
             };
             suspects.find_in_file(&entry, || self.view.files().text(path))
-        });
-        found.cloned()
+        })
     }
 }
 
@@ -289,7 +292,10 @@ impl fmt::Display for Reason {
             Reason::ResultChanged(path) => {
                 write!(f, "`{}` is not as the task left it", display(path))
             }
-            Reason::Variable(name) => write!(f, "the variable {name} has changed"),
+            Reason::Variable(name, None) => write!(f, "the variable {name} has changed"),
+            Reason::Variable(name, Some(file)) => {
+                write!(f, "the variable {name} has changed, which `{}` may read", display(file))
+            }
             Reason::Program(name) => write!(f, "PATH finds another `{}`", display(name)),
         }
     }

@@ -1,6 +1,7 @@
 //! Reads the tasks and the variables of a command, and notes them in the record. Blocking.
 
 use super::files::FolderFiles;
+use super::ignored_variables;
 use super::paths::FilePath;
 use super::plan::Environment;
 use super::record::{PendingTask, Stage, TaskOrigin, TaskValues};
@@ -129,7 +130,7 @@ fn read_environment(job: &JobDescription, salt: Digest) -> anyhow::Result<(Envir
 
     let counted = values.iter().filter(|(name, _)| variables::may_count(name));
     let digests = counted.map(|(name, value)| (name.clone(), variables::digest(salt, name, value)));
-    let environment = Environment {
+    let mut environment = Environment {
         variables: digests.collect(),
         ignored_variables: job.observe.ignored_variables().collect(),
         search_path: values.get("PATH").cloned().unwrap_or_default(),
@@ -142,6 +143,9 @@ fn read_environment(job: &JobDescription, salt: Digest) -> anyhow::Result<(Envir
             passed.add_digest(*digest);
         }
     }
+
+    // A variable that the command passes by name counts although the folder ignores it.
+    environment.ignored_variables.extend(ignored_variables::load()?);
     Ok((environment, passed.finish()))
 }
 

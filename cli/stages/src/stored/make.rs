@@ -33,6 +33,7 @@ use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
 use lote_jobs::submit::placement::destination::SubmitDestination;
 use lote_jobs::submit::{JobDescription, TasksToSubmit};
 use lote_terminal::note;
+use lote_terminal::output::one_line;
 use outcome::MakeOutcome;
 use std::process::ExitCode;
 
@@ -139,6 +140,7 @@ impl Stage<'_> {
                  set aside, and the failed tasks run again"
             );
             stored = StoredSubmission::for_known_tasks(client, &job).await?;
+            stored.input_folders = self.mirror.input_folders();
         }
     }
 
@@ -157,8 +159,11 @@ impl Stage<'_> {
             moves::print(&plan.moves, true);
         }
 
-        if let Some(problem) = name_conflict.or(self.check_plan(job, &mut planned)?.problems.pop())
-        {
+        let mut problems = self.check_plan(job, &mut planned)?.problems;
+        if let Some(problem) = name_conflict.or_else(|| problems.pop()) {
+            for other in problems {
+                note!("{}", one_line(&other.message));
+            }
             let reason = problem.explain_refusal(&self.mirror.job);
             note!("warning: the job would be refused now, because {reason}");
         }

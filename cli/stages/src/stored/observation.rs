@@ -7,6 +7,7 @@ mod stage_lists;
 
 use super::origin::current_origin;
 use crate::disk_files::DiskFiles;
+use crate::folder;
 use anyhow::Context;
 pub(super) use explain::CheckedStage;
 use lote_api::job_control::submission::Submission;
@@ -69,6 +70,7 @@ impl StageObserver {
             settings.map(|setting| (setting.name.clone(), setting.value.clone())).collect();
         let mut ignored_variables = code.passed_variables;
         ignored_variables.extend(job.observe.ignored_variables());
+        ignored_variables.extend(folder::ignored_variables::load()?);
 
         // Only `lote make` promises the result that the user's own shell would give.
         let mut dropped_variables = BTreeSet::new();
@@ -103,18 +105,24 @@ impl StageObserver {
                 files: code.files,
                 project,
                 look_alikes: code.look_alikes,
-                variables: BTreeMap::new(),
                 ignored_variables,
                 dropped_variables,
                 search_path: environment.get("PATH").cloned().unwrap_or_default(),
                 sent: observation.sent,
-                has_run: false,
+                ..StageCommand::default()
             },
             environment,
             common_inputs: stored.inputs.iter().filter(is_common).cloned().collect(),
             each: stored.each.clone(),
             is_forced: job.stage.as_ref().is_some_and(|stage| stage.is_forced),
         }))
+    }
+
+    /// The paths are relative to the current folder.
+    pub fn add_local_inputs(&mut self, files: &BTreeSet<String>, folders: &BTreeSet<PathBuf>) {
+        let current = &self.surroundings.folder;
+        self.command.local_inputs.extend(files.iter().map(|file| current.join(file)));
+        self.command.input_folders.extend(folders.iter().map(|folder| current.join(folder)));
     }
 
     /// Why the job must not be submitted, as far as its line and its sent files show. `home` is set
@@ -148,7 +156,11 @@ impl StageObserver {
     /// Fetches the stage's lists, and compares them with what exists now. The first check comes
     /// before the run.
     pub async fn check(&mut self, client: &Client) -> anyhow::Result<CheckedStage> {
-        let fetched = FetchedLists::fetch(client, &self.stage).await?;
+        let mut fetched = FetchedLists::fetch(client, &self.stage).await?;
+        if self.command.has_run {
+            fetched.add_failed(client, &self.stage).await?;
+        }
+
         let salt = fetched.lists.salt;
         let digest_of = |(name, value): (&String, &String)| -> (String, Digest) {
             (name.clone(), variables::digest(salt, name, value))
@@ -170,8 +182,10 @@ impl StageObserver {
         self.command.has_run = true;
 
         let as_text = |path: &PathBuf| path.to_string_lossy().into_owned();
+        let outdated =
+            comparison.changes.keys().filter(|list| fetched.lists.used.contains_key(list));
         let verdict = SavedCheck {
-            outdated: comparison.changes.keys().copied().collect(),
+            outdated: outdated.copied().collect(),
             origin: Some(current_origin()?),
             roots: self.surroundings.roots.iter().map(as_text).collect(),
             ignored: self.surroundings.ignored.iter().map(as_text).collect(),
@@ -209,7 +223,7 @@ impl StageObserver {
                 if is_code && bytes <= CODE_INPUT_BYTES_MAX && fetched_count < CODE_INPUTS_MAX {
                     let mut text = Vec::new();
                     client.get_blob_range((container, &blob), 0..bytes, &mut text).await?;
-                    self.command.texts.push(text);
+                    self.command.input_code.push((blob.into(), text));
                     fetched_count += 1;
                 }
             }

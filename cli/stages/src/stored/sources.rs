@@ -1,6 +1,8 @@
 //! The local files that a stage was sent. They are in its fingerprint and not in the lists of what
-//! its tasks have read, so a later stage compares them through this record.
+//! its tasks have read, so a later stage compares them through this record. It also looks for the
+//! files that the stage's `--each` would newly select.
 
+use anyhow::Context;
 use lote_api::routes;
 use lote_api::stored_jobs::recipe::{SentFiles, StageId};
 use lote_api::stored_jobs::stage_setup::SetupRequest;
@@ -8,11 +10,15 @@ use lote_client::Client;
 use lote_client::connection::outage_retry::with_retries;
 use lote_files::checksums::Checksums;
 use lote_files::local_inputs::changes::find_changed_input;
+use lote_files::local_inputs::listing::list_candidates_in;
 use lote_files::local_records::RecordEntry;
 use lote_files::sent_files::origin_record::FileOrigins;
+use lote_jobs::submit::JobDescription;
+use lote_reads::comparison::Change;
+use lote_shared::file_selection::FileSelection;
 use lote_types::model::files::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 const CHECKSUM_KIND: &str = "sources";
@@ -22,37 +28,64 @@ pub(super) struct StageSources {
     /// The scripts, programs and files of `--file`, with their digests as in [`SentFiles`].
     files: BTreeMap<PathBuf, Digest>,
     has_local_inputs: bool,
+    #[serde(default)]
+    selection: Option<LocalSelection>,
+}
+
+/// The pattern of a local `--each` or `--each-folder`.
+#[derive(Serialize, Deserialize)]
+struct LocalSelection {
+    pattern: String,
+    selects_folders: bool,
 }
 
 impl StageSources {
-    pub fn new(sent: &SentFiles, origins: &FileOrigins, has_local_inputs: bool) -> StageSources {
+    pub fn new(sent: &SentFiles, origins: &FileOrigins, job: &JobDescription) -> StageSources {
         let with_path =
             |(name, digest): (&String, &Digest)| Some((origins.path_of(name)?.to_owned(), *digest));
-        StageSources { files: sent.iter().filter_map(with_path).collect(), has_local_inputs }
+        let to_selection = |pattern: &str| LocalSelection {
+            pattern: pattern.to_owned(),
+            selects_folders: job.tasks.lists.each_folder.is_some(),
+        };
+
+        StageSources {
+            files: sent.iter().filter_map(with_path).collect(),
+            has_local_inputs: job.inputs.has_local(),
+            selection: job.inputs.local_pattern().map(to_selection),
+        }
     }
 
     pub fn remember(&self, client: &Client, stage: &StageId) {
         RecordEntry::for_stage(client, &stage.job).save(self);
     }
 
-    /// A sent file or local input that has changed since `stage` was last made in `folder`.
+    /// A sent file or local input that has changed or appeared since `stage` was last made in
+    /// `folder`.
     pub async fn find_changed(
         client: &Client,
         stage: &StageId,
         folder: &Path,
-    ) -> anyhow::Result<Option<PathBuf>> {
+    ) -> anyhow::Result<Option<Change>> {
         let Some(sources) = RecordEntry::for_stage(client, &stage.job).load::<Self>()? else {
             return Ok(None);
         };
         let changed = sources.find_changed_file(&stage.job, folder)?;
         if changed.is_some() || !sources.has_local_inputs {
-            return Ok(changed);
+            return Ok(changed.map(Change::Changed));
         }
 
         let request = SetupRequest { stage: stage.clone(), creates_mirror: false };
         let request = routes::SET_UP_STAGE.body(&request)?;
         let setup = with_retries(|| client.ask(request.clone())).await?;
-        Ok(find_changed_input(client, &setup.mirror).await?.map(|input| input.path.into()))
+        if let Some(input) = find_changed_input(client, &setup.mirror).await? {
+            return Ok(Some(Change::Changed(input.path.into())));
+        }
+
+        let Some(selection) = sources.selection else { return Ok(None) };
+        let new = selection.find_new(client, &setup.mirror, folder).await;
+        let new =
+            new.with_context(|| format!("could not check the inputs of job `{}`", stage.job))?;
+        Ok(new.map(Change::Appeared))
     }
 
     /// As for local inputs, a file that is gone has not changed. Blocks.
@@ -68,5 +101,32 @@ impl StageSources {
         }
         checksums.save();
         Ok(None)
+    }
+}
+
+impl LocalSelection {
+    /// A file or folder below `folder` that would get a task, but has no copy in the mirror.
+    async fn find_new(
+        &self,
+        client: &Client,
+        mirror: &str,
+        folder: &Path,
+    ) -> anyhow::Result<Option<PathBuf>> {
+        let path = format!("{mirror}/{}", self.pattern);
+        let selection = if self.selects_folders {
+            FileSelection::subfolders(&path)
+        } else {
+            FileSelection::parse(&path)
+        };
+        let select = |names: Vec<String>| -> BTreeSet<String> {
+            // A length only tells an empty file from the marker of a stored folder.
+            let rows = selection.rows(names.into_iter().map(|name| (name, 1)).collect());
+            rows.unwrap_or_default().into_iter().flatten().collect()
+        };
+
+        let local = list_candidates_in(folder, selection, &self.pattern)?.unwrap_or_default();
+        let copies = with_retries(|| client.blobs_from(mirror, selection.prefix())).await?;
+        let copied = select(copies.unwrap_or_default().into_keys().collect());
+        Ok(select(local).difference(&copied).next().map(|name| folder.join(name)))
     }
 }

@@ -37,7 +37,8 @@ use lote_jobs::submit::{JobDescription, TasksToSubmit};
 use lote_shared::file_selection::FileSelection;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 /// The plan of a stored job, with what its submission needs from this machine.
 pub(super) struct LocalPlan {
@@ -151,6 +152,7 @@ pub(super) async fn save_recipe(
 }
 
 /// What the cluster has said about a stored job before it is planned.
+#[derive(Default)]
 pub(super) struct StoredSubmission {
     /// Set if the job exists and is resumed.
     next_run: Option<NextRun>,
@@ -159,6 +161,8 @@ pub(super) struct StoredSubmission {
     /// In a dry run whose local inputs the cluster has not seen yet, why each task would run
     /// because of them. Otherwise it is empty.
     pub unsent_changes: Vec<Option<RunReason>>,
+    /// The subfolders from which tasks get single local inputs.
+    pub input_folders: BTreeSet<PathBuf>,
 }
 
 impl StoredSubmission {
@@ -200,7 +204,7 @@ impl StoredSubmission {
             Some(id) => fetch_next_run(client, id).await?,
             None => None,
         };
-        Ok(StoredSubmission { next_run, orphan_warnings: Vec::new(), unsent_changes: Vec::new() })
+        Ok(StoredSubmission { next_run, ..StoredSubmission::default() })
     }
 
     /// Builds the job, has it planned, and shows the plan.
@@ -213,13 +217,14 @@ impl StoredSubmission {
     ) -> anyhow::Result<LocalPlan> {
         let PreparedJob { submission, origin, mut local_files, .. } =
             PreparedJob::build(client, job, task_set, destination).await?;
-        let observed = check_reads(client, job, destination, &submission, &mut local_files).await?;
+        let observed =
+            self.check_reads(client, job, destination, &submission, &mut local_files).await?;
         let checked = observed.as_ref().map(|(_, checked)| checked);
 
         let id = submission.id.clone();
         let files = job.inputs.local_files.iter().chain(local_files.sent.keys());
         let delivered_stages = delivered_inputs::find_stages(client, job, files).await?;
-        let sources = StageSources::new(&local_files.sent, &origin, job.inputs.has_local());
+        let sources = StageSources::new(&local_files.sent, &origin, job);
         let request = PlanRequest {
             submission,
             resumes: job.resumes,
@@ -342,33 +347,36 @@ impl StoredSubmission {
             note!("{}", one_line(&changes));
         }
     }
-}
 
-/// For an observed job, compares what its earlier tasks have read.
-async fn check_reads(
-    client: &Client,
-    job: &JobDescription,
-    destination: &SubmitDestination,
-    submission: &Submission,
-    local_files: &mut LocalFiles,
-) -> anyhow::Result<Option<(StageObserver, CheckedStage)>> {
-    let Some(observed) = job.observed else { return Ok(None) };
-    let code = std::mem::take(&mut local_files.code);
-    let project = local_files.project.take().map(ComparedFiles::into_project).unwrap_or_default();
-    let observer = StageObserver::new(job, &destination.place, submission, code, project)?;
-    let Some(mut observer) = observer else { return Ok(None) };
+    /// For an observed job, compares what its earlier tasks have read.
+    async fn check_reads(
+        &self,
+        client: &Client,
+        job: &JobDescription,
+        destination: &SubmitDestination,
+        submission: &Submission,
+        local_files: &mut LocalFiles,
+    ) -> anyhow::Result<Option<(StageObserver, CheckedStage)>> {
+        let Some(observed) = job.observed else { return Ok(None) };
+        let code = std::mem::take(&mut local_files.code);
+        let project =
+            local_files.project.take().map(ComparedFiles::into_project).unwrap_or_default();
+        let observer = StageObserver::new(job, &destination.place, submission, code, project)?;
+        let Some(mut observer) = observer else { return Ok(None) };
+        observer.add_local_inputs(&job.inputs.local_files, &self.input_folders);
 
-    let has_new_home = observed.was_unobserved && submission.process.implied_variables.home;
-    match observer.find_refusal(has_new_home) {
-        Some(reason) if job.settings.dry_run => {
-            note!("warning: the job would be refused now, because {reason}");
+        let has_new_home = observed.was_unobserved && submission.process.implied_variables.home;
+        match observer.find_refusal(has_new_home) {
+            Some(reason) if job.settings.dry_run => {
+                note!("warning: the job would be refused now, because {reason}");
+            }
+            Some(reason) => bail!(PlanRefusal::Problem(reason)),
+            None => {}
         }
-        Some(reason) => bail!(PlanRefusal::Problem(reason)),
-        None => {}
-    }
 
-    let checked = observer.check(client).await?;
-    Ok(Some((observer, checked)))
+        let checked = observer.check(client).await?;
+        Ok(Some((observer, checked)))
+    }
 }
 
 /// Fails if a task of the job lacked one of the user's files, or mistook one for an input. Unlike
@@ -390,6 +398,7 @@ pub(super) async fn check_ended_job(
         }
     };
     checked.print_unobserved();
+    checked.print_wrong_files_of_failed_tasks();
 
     if let Some(Problem { message, remedy, .. }) = checked.find_wrong_files(&job) {
         bail!("{}; {remedy}", one_line(&message));

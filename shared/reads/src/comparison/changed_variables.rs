@@ -35,7 +35,7 @@ impl ChangedVariables {
 
         let mut changed = ChangedVariables::default();
         for name in differing {
-            let variable = Change::Variable(name.clone());
+            let variable = Change::of_variable(name);
             if name == "PATH" {
                 changed.has_other_path = true;
             } else if variables::always_counts(name)

@@ -4,15 +4,13 @@ use super::paths::{Location, PathComparison, module_name};
 use super::{Change, Found, LocalFiles, Origin, StageCommand};
 use crate::list::{Entry, Fact, ListPart};
 use crate::words::{self, Edges};
+use lote_shared::snapshots::index::as_path;
 use lote_types::model::files::result_stamp::{Digest, ListId};
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const PROGRAM_MAGIC: &[u8] = b"\x7fELF";
-/// How the shell, Python and R search subfolders.
-const RECURSION_MARKS: [&str; 6] =
-    ["find .", "**/", "rglob(", "walk(", "recursive=", "recursive ="];
 
 /// Where a word is searched for, and how.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,14 +29,12 @@ pub(super) enum Question {
     /// A module, in the lines that import something.
     OwnImport,
     Ending,
-    /// An ending, in code that searches subfolders.
-    EndingBelow,
-    /// A whole pattern, such as `sample_*`.
-    Prefix,
+    /// A whole argument or string, such as the pattern `sample_*`.
+    Argument,
 }
 
 /// The changes that count only if the code has their words.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Suspects(BTreeMap<Question, BTreeMap<String, Change>>);
 
 impl Suspects {
@@ -79,21 +75,39 @@ impl Suspects {
         &self,
         entry: &Entry,
         read_text: impl FnOnce() -> Option<Vec<u8>>,
-    ) -> Option<&Change> {
+    ) -> Option<Change> {
         let text = LazyCell::new(read_text);
         let mut questions = self.0.iter().filter(|(question, _)| question.concerns(entry));
-        questions.find_map(|(question, changes)| {
+        let change = questions.find_map(|(question, changes)| {
             question.find_change(text.as_deref(), changes, CodeKind::of(entry))
-        })
+        })?;
+        Some(with_file(change, Some(as_path(&entry.path))))
     }
+}
+
+/// Adds to a changed variable the file that has its name.
+fn with_file(change: &Change, file: Option<&Path>) -> Change {
+    match change {
+        Change::Variable { name, .. } => {
+            Change::Variable { name: name.clone(), named_in: file.map(Path::to_owned) }
+        }
+        other => other.clone(),
+    }
+}
+
+#[derive(Clone)]
+struct FoundWord {
+    word: String,
+    /// `None` for the command's own text.
+    file: Option<PathBuf>,
 }
 
 /// One question about some words, with its answers so far.
 struct Search {
     question: Question,
     words: Vec<String>,
-    in_command: Option<String>,
-    by_part: BTreeMap<Digest, Option<String>>,
+    in_command: Option<FoundWord>,
+    by_part: BTreeMap<Digest, Option<FoundWord>>,
     by_file: BTreeMap<PathBuf, Option<String>>,
 }
 
@@ -133,10 +147,10 @@ impl<'a> CodeSearch<'a> {
             };
             self.positions.insert((source, *question), position);
 
-            let word = self.search_list(position, list, files);
-            match word.and_then(|word| changes.get(&word)) {
+            let Some(found) = self.search_list(position, list, files) else { continue };
+            match changes.get(&found.word) {
                 Some(Change::Lacked(path)) if files.look(path) == Found::Missing => {}
-                Some(change) => return Some(change.clone()),
+                Some(change) => return Some(with_file(change, found.file.as_deref())),
                 None => {}
             }
         }
@@ -160,7 +174,7 @@ impl<'a> CodeSearch<'a> {
         position: usize,
         list: ListId,
         files: &mut dyn LocalFiles,
-    ) -> Option<String> {
+    ) -> Option<FoundWord> {
         (self.searches[position].in_command.clone())
             .or_else(|| self.search_part(position, list.own, files))
             .or_else(|| self.search_part(position, list.common, files))
@@ -178,11 +192,7 @@ impl<'a> CodeSearch<'a> {
             return position;
         }
 
-        let in_command = self.command.and_then(|command| {
-            let find = |text: Option<&[u8]>| question.find(text, &words, CodeKind::Own);
-            (command.texts.iter().find_map(|text| find(Some(text))))
-                .or_else(|| command.files.iter().find_map(|path| find(files.text(path).as_deref())))
-        });
+        let in_command = self.command.and_then(|it| search_command(it, question, &words, files));
         self.has_searched = true;
         self.searches.push(Search {
             question,
@@ -199,7 +209,7 @@ impl<'a> CodeSearch<'a> {
         position: usize,
         digest: Digest,
         files: &mut dyn LocalFiles,
-    ) -> Option<String> {
+    ) -> Option<FoundWord> {
         let Search { question, words, by_part, by_file, .. } = &mut self.searches[position];
         if let Some(known) = by_part.get(&digest) {
             return known.clone();
@@ -213,11 +223,29 @@ impl<'a> CodeSearch<'a> {
             let kind = CodeKind::of(entry);
             let search =
                 |path: &PathBuf| question.find(files.text(Path::new(path)).as_deref(), words, kind);
-            by_file.entry(path).or_insert_with_key(search).clone()
+            let word = by_file.entry(path.clone()).or_insert_with_key(search).clone()?;
+            Some(FoundWord { word, file: Some(path) })
         });
         by_part.insert(digest, found.clone());
         found
     }
+}
+
+fn search_command(
+    command: &StageCommand,
+    question: Question,
+    words: &[String],
+    files: &mut dyn LocalFiles,
+) -> Option<FoundWord> {
+    let find = |text: Option<&[u8]>, file: Option<&PathBuf>| {
+        Some(FoundWord { word: question.find(text, words, CodeKind::Own)?, file: file.cloned() })
+    };
+    let inputs = if question.is_about_variable() { &command.local_inputs[..] } else { &[] };
+    let mut local_files = command.files.iter().chain(inputs);
+
+    (command.texts.iter().find_map(|text| find(Some(text), None)))
+        .or_else(|| command.input_code.iter().find_map(|(path, text)| find(Some(text), Some(path))))
+        .or_else(|| local_files.find_map(|path| find(files.text(path).as_deref(), Some(path))))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -240,6 +268,10 @@ impl CodeKind {
 }
 
 impl Question {
+    fn is_about_variable(self) -> bool {
+        matches!(self, Question::Variable | Question::UserVariable)
+    }
+
     fn concerns(self, entry: &Entry) -> bool {
         let is_file = matches!(entry.fact, Fact::Content(_) | Fact::File(_) | Fact::Library);
         match self {
@@ -266,8 +298,7 @@ impl Question {
     /// Code without a text may name any variable.
     fn find(self, text: Option<&[u8]>, words: &[String], kind: CodeKind) -> Option<String> {
         let Some(text) = text else {
-            let is_variable = matches!(self, Question::Variable | Question::UserVariable);
-            return words.first().filter(|_| is_variable).cloned();
+            return words.first().filter(|_| self.is_about_variable()).cloned();
         };
 
         let is_compiled = text.starts_with(PROGRAM_MAGIC);
@@ -281,11 +312,7 @@ impl Question {
             (Question::Module | Question::Import | Question::OwnImport, _) => Edges::Identifier,
             (Question::FirstWord, _) => Edges::Part,
             (Question::Ending, _) => Edges::Pattern,
-            (Question::EndingBelow, _) => {
-                words::find(text, &RECURSION_MARKS, Edges::Any)?;
-                Edges::Pattern
-            }
-            (Question::Prefix, _) => Edges::Argument,
+            (Question::Argument, _) => Edges::Argument,
         };
 
         let words = Vec::from_iter(words.iter().map(String::as_str));
@@ -294,7 +321,7 @@ impl Question {
             let mut imports =
                 lines.filter(|line| words::find(line, &["import"], Edges::Part).is_some());
             imports.find_map(|line| words::find(line, &words, edges))
-        } else if matches!(self, Question::OwnName | Question::Prefix) {
+        } else if matches!(self, Question::OwnName | Question::Argument) {
             words::find_in_statements(text, &words, edges)
         } else {
             words::find(text, &words, edges)

@@ -2,7 +2,8 @@
 //! of a result that no longer exists.
 //!
 //! The evidence is that the task has listed the file's folder and then read the file, although its
-//! code does not name it. Outside the input's own folder, the code must also search for its ending.
+//! code does not name it. Outside the input's own folder, the search must begin in the task's
+//! folder, and have opened the file or asked for its ending.
 
 use super::code::{CodeSearch, Question};
 use super::paths::{PathComparison, join};
@@ -31,6 +32,7 @@ pub(super) struct LookAlikes(BTreeMap<Digest, PartEvidence>);
 #[derive(Default)]
 struct PartEvidence {
     read_files: BTreeMap<PathBuf, Resemblance>,
+    opened_files: BTreeSet<PathBuf>,
     has_listed_top: bool,
     listed_folders: BTreeSet<PathBuf>,
 }
@@ -56,6 +58,7 @@ impl LookAlikes {
                             evidence.read_files.insert(path, *resemblance);
                         }
                     }
+                    Fact::Opened => _ = evidence.opened_files.insert(path),
                     Fact::Listing(Listing { is_import: false, .. })
                     | Fact::ScratchListing(Listing { is_import: false, .. }) => {
                         evidence.has_listed_top |= path == paths.surroundings.folder;
@@ -90,7 +93,8 @@ impl LookAlikes {
             let is_sought = match resemblance {
                 Resemblance::Folder => true,
                 Resemblance::Ending | Resemblance::EndingBelow => {
-                    has_listed_top && has(Question::Ending, ending)
+                    let is_opened = parts.iter().any(|part| part.opened_files.contains(path));
+                    has_listed_top && (is_opened || has(Question::Ending, ending))
                 }
             };
             // Python imports a module without its ending.

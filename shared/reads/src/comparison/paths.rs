@@ -1,12 +1,12 @@
 //! Compares the entries of a list with today's files.
 
 use super::code::Question;
-use super::{Change, Found, LocalFiles, Origin, PartFindings, Surroundings};
+use super::unsent_files::UnsentFiles;
+use super::{Change, Found, LocalFiles, Origin, PartFindings, StageCommand, Surroundings};
 use crate::list::{Entry, Fact, FileStamp, ListPart, Listing, Place, ending};
 use crate::project::ProjectFiles;
 use lote_shared::snapshots::index::as_path;
-use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -14,12 +14,11 @@ const MODULE_ENDINGS: [&[u8]; 3] = [b".py", b".pyc", b".so"];
 
 pub(super) struct PathComparison<'a> {
     pub surroundings: &'a Surroundings,
-    /// What is sent today; `None` if that is unknown.
-    pub project: Option<&'a ProjectFiles>,
+    /// `None` for an earlier stage.
+    pub command: Option<&'a StageCommand>,
     /// The paths outside their folders that belong to the tasks of the stage.
     pub written: BTreeSet<&'a [u8]>,
-    /// A file of each ending in the subfolders of the user's folder, once a list has needed them.
-    pub files_below: OnceCell<BTreeMap<Vec<u8>, PathBuf>>,
+    pub unsent: UnsentFiles,
 }
 
 /// Where an entry is on this machine.
@@ -31,13 +30,18 @@ pub(super) enum Location {
 }
 
 impl PathComparison<'_> {
+    /// What is sent today; `None` if that is unknown.
+    pub fn project(&self) -> Option<&ProjectFiles> {
+        self.command.map(|command| &command.project)
+    }
+
     /// Looks at all entries even after a change, so that the contents of the others are remembered.
     pub fn judge(&self, part: &ListPart, files: &mut dyn LocalFiles) -> PartFindings {
         let origin = Origin::of(part, self.surroundings);
         let mut findings = PartFindings::default();
 
         for entry in &part.entries {
-            if matches!(entry.fact, Fact::Library | Fact::Written) {
+            if matches!(entry.fact, Fact::Library | Fact::Written | Fact::Opened) {
                 continue;
             }
             let change = match self.locate(entry, origin, files) {
@@ -47,16 +51,16 @@ impl PathComparison<'_> {
                     None
                 }
                 Location::At(path) => self.judge_entry(entry, path, origin, files, &mut findings),
-                Location::Unreachable(_) if entry.fact == Fact::Missing => None,
+                Location::Unreachable(_) if entry.fact.is_absence() => None,
                 Location::Unreachable(path) => Some(Change::Changed(path)),
                 Location::Elsewhere => None,
             };
-            findings.change = findings.change.take().or(change);
+            findings.changes.add(change);
         }
 
         self.find_unsent_files_below(part, files, &mut findings);
-        if origin != Origin::ThisMachine {
-            self.find_absent_data(part, files, &mut findings);
+        if origin != Origin::Remote {
+            self.find_unsent_files_at_home(part, files, &mut findings);
         }
         findings
     }
@@ -64,7 +68,7 @@ impl PathComparison<'_> {
     pub fn locate(&self, entry: &Entry, origin: Origin, files: &mut dyn LocalFiles) -> Location {
         let Surroundings { folder, roots, .. } = self.surroundings;
         let listed = as_path(&entry.path);
-        let is_missing = entry.fact == Fact::Missing;
+        let is_missing = entry.fact.is_absence();
         if listed.components().any(|part| part == Component::ParentDir) {
             let is_above_task = is_missing && listed.is_relative() && origin != Origin::Remote;
             return if is_above_task {
@@ -96,7 +100,7 @@ impl PathComparison<'_> {
             Origin::OtherMachine if entry.place == Place::Network => {
                 path.parent().is_some_and(|parent| files.look(parent) == Found::Folder)
             }
-            Origin::OtherMachine => entry.fact == Fact::Library,
+            Origin::OtherMachine => matches!(entry.fact, Fact::Library | Fact::Denied),
             Origin::Remote => false,
         };
         if is_here { Location::At(path) } else { Location::Elsewhere }
@@ -136,6 +140,11 @@ impl PathComparison<'_> {
             }
             (Fact::Missing, _) => return Some(Change::Appeared(path)),
 
+            (Fact::Denied, _) => return self.judge_denial(path, files),
+            (Fact::InputListing(names), _) => {
+                self.find_unlisted_files(names, &path, files, findings);
+                true
+            }
             (Fact::ScratchListing(listing), found) => {
                 if found == Found::Folder {
                     self.find_unsent_files(listing, &path, files, findings);
@@ -169,7 +178,7 @@ impl PathComparison<'_> {
 
     /// Whether today's project lacks the file, for example because of a new line in `.loteignore`.
     fn is_left_out(&self, path: &Path) -> bool {
-        self.project.is_some_and(|sent| !sent.trees.is_empty() && sent.fact(path).is_none())
+        self.project().is_some_and(|sent| !sent.trees.is_empty() && sent.fact(path).is_none())
     }
 
     fn is_volatile(&self, path: &Path) -> bool {
@@ -199,7 +208,7 @@ impl PathComparison<'_> {
 
     /// Judges a file of the user's folder or project that the task has looked for in vain.
     fn judge_new_file(&self, path: PathBuf, files: &mut dyn LocalFiles) -> Option<Change> {
-        if self.project.is_some_and(|project| project.fact(&path).is_some()) {
+        if self.project().is_some_and(|project| project.fact(&path).is_some()) {
             return Some(Change::Appeared(path));
         }
 
@@ -212,7 +221,13 @@ impl PathComparison<'_> {
         if is_setting || parts.any(|part| self.is_by_product(part, files)) {
             return None;
         }
-        Some(if self.project.is_some() { Change::Lacked(path) } else { Change::Appeared(path) })
+        Some(if self.command.is_some() { Change::Lacked(path) } else { Change::Appeared(path) })
+    }
+
+    fn judge_denial(&self, path: PathBuf, files: &mut dyn LocalFiles) -> Option<Change> {
+        let is_exempt = self.surroundings.is_in_cache(&path)
+            || path.iter().any(|name| is_by_product_name(name.as_bytes()));
+        (!is_exempt && files.may_read(&path)).then_some(Change::Denied(path))
     }
 
     fn judge_listing(
@@ -224,7 +239,7 @@ impl PathComparison<'_> {
         findings: &mut PartFindings,
     ) -> Option<Change> {
         let earlier: BTreeSet<&Vec<u8>> = listing.names.iter().collect();
-        let today = match self.project {
+        let today = match self.project() {
             Some(project) if entry.is_sent() => project.names(folder),
             _ if files.look(folder) == Found::Folder => files.list(folder).unwrap_or_default(),
             _ => Vec::new(),
@@ -235,7 +250,7 @@ impl PathComparison<'_> {
             let path = folder.join(as_path(name));
             let is_new = today.contains(name);
             // Only the stage's own command knows which new files its project leaves out.
-            let may_be_unsent = is_new && entry.is_sent() && self.project.is_none();
+            let may_be_unsent = is_new && entry.is_sent() && self.command.is_none();
             // The temporary files of the stage's other tasks are in no list.
             let may_be_temporary = !is_new && !entry.is_sent() && self.is_volatile(&path);
             let is_exempt = !self.may_count(&path) || self.is_by_product(&path, files);

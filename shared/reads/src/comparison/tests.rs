@@ -34,6 +34,10 @@ impl LocalFiles for Machine {
         }
     }
 
+    fn may_read(&mut self, path: &Path) -> bool {
+        self.look(path) != Found::Missing && self.files.get(path) != Some(&"closed")
+    }
+
     fn list(&mut self, folder: &Path) -> Option<Vec<Vec<u8>>> {
         let below = self.files.keys().filter_map(|file| file.strip_prefix(folder).ok());
         Some(below.filter_map(|path| Some(path.iter().next()?.as_bytes().to_vec())).collect())
@@ -276,7 +280,7 @@ fn a_listing_of_a_scratch_folder_lacks_what_the_line_names() {
         ("find . -name '*.tsv'", names(".out", false), true),
         ("Path().rglob('*.tsv')", names(".out", false), true),
         ("find . -name '*.tsv'", names(".tsv", false), false),
-        ("cat *.tsv", names(".out", false), false),
+        ("grep -r x --include '*.tsv'", names(".out", false), true),
         ("find . -name '*.sum'", names(".out", false), false),
     ] {
         let files = [
@@ -343,13 +347,14 @@ fn another_machine_shares_only_network_files() {
 fn a_list_from_a_remote_reaches_nothing_outside_the_project() {
     let files = [("/secret/key", "WORD"), ("/p/link", "->/secret"), ("/p/link/key", "WORD")];
     for path in ["/secret/key", "../secret/key", "link/key", "/p/../secret/key"] {
-        for fact in [file("WORD"), Fact::Library, Fact::Missing, Fact::Content(content_of(""))] {
+        let content = Fact::Content(content_of(""));
+        for fact in [file("WORD"), Fact::Library, Fact::Missing, Fact::Denied, content] {
             let mut stage = Stage::new(&files, &[(path, fact)]);
             stage.own.site = Some(Digest(8));
             stage.surroundings.roots.push("/p".into());
             stage.command.variables.insert("WORD".to_owned(), Digest(1));
 
-            assert!(!matches!(stage.change(), Some(Change::Variable(_))), "{path}");
+            assert!(!matches!(stage.change(), Some(Change::Variable { .. })), "{path}");
             assert!(!stage.machine.accessed.iter().any(|path| path.ends_with("key")), "{path}");
         }
     }
@@ -363,7 +368,7 @@ fn an_unobserved_task_is_compared_by_what_it_was_sent() {
     assert_eq!(stage.change(), None);
 
     stage.command.variables.insert("ANY".to_owned(), Digest(1));
-    assert_eq!(stage.change(), Some(Change::Variable("ANY".to_owned())));
+    assert_eq!(stage.change(), Some(Change::of_variable("ANY")));
 
     stage.command.sent = Digest(1);
     assert_eq!(stage.change(), Some(Change::Sent));
@@ -408,5 +413,111 @@ fn a_look_alike_is_mixed_only_if_a_search_for_inputs_has_found_it() {
         stage.command.look_alikes.insert("/p/unread.n".into(), resemblance);
 
         assert_eq!(stage.change(), is_mixed.then(|| Change::Mixed("/p/old.n".into())), "{script}");
+    }
+}
+
+#[test]
+fn a_look_alike_that_a_search_has_opened_is_mixed_without_a_pattern() {
+    let facts = [
+        ("old.n", Fact::Content(content_of("1"))),
+        ("old.n", Fact::Opened),
+        ("", Fact::ScratchListing(names(".n", false))),
+    ];
+    for (line, is_mixed) in [("grep -rh . .", true), ("ls; cat old.n", false)] {
+        let mut stage = Stage::new(&[("/p/old.n", "1")], &facts);
+        stage.command.look_alikes.insert("/p/old.n".into(), Resemblance::Ending);
+        stage.command.texts.push(line.into());
+        assert_eq!(stage.change(), is_mixed.then(|| Change::Mixed("/p/old.n".into())), "{line}");
+    }
+}
+
+#[test]
+fn a_listing_of_a_folder_of_local_inputs_lacks_its_other_files() {
+    let files = [("/p/fq/a1", ""), ("/p/fq/a2", ""), ("/p/fq/.keep", ""), ("/p/fq/a1~", "")];
+    for (seen, input_folder, ignored, is_lacked) in [
+        ("a1", "/p/fq", "/other", true),
+        ("a1 a2", "/p/fq", "/other", false),
+        ("a1", "/p/other", "/other", false),
+        ("a1", "/p/fq", "/p/fq", false),
+        ("a1", "/p/fq", "/p/fq/a2", false),
+    ] {
+        let mut stage = Stage::new(&files, &[("fq", Fact::InputListing(names(seen, false).names))]);
+        stage.command.input_folders.insert(input_folder.into());
+        stage.surroundings.ignored.push(ignored.into());
+
+        let expected = is_lacked.then(|| Change::Unlisted("/p/fq/a2".into()));
+        assert_eq!(stage.change(), expected, "{seen} {input_folder} {ignored}");
+    }
+}
+
+#[test]
+fn a_denial_counts_if_the_user_may_read_the_path() {
+    let files = [("/d/a", ""), ("/d/b", "closed"), ("/d/.git/HEAD", "")];
+    for (path, counts) in
+        [("/d/a", true), ("/d", true), ("/d/b", false), ("/d/c", false), ("/d/.git/HEAD", false)]
+    {
+        for machine in ["here", "there"] {
+            let mut stage = Stage::new(&files, &[(path, Fact::Denied)]);
+            stage.own.machine = machine.into();
+            assert_eq!(stage.change(), counts.then(|| Change::Denied(path.into())), "{path}");
+        }
+    }
+}
+
+#[test]
+fn a_task_with_another_home_lacks_what_its_code_names_there() {
+    let files = [("/home/.fitrc", ""), ("/home/data/a", "")];
+    for (missing, line, is_lacked) in [
+        (".fitrc", "open(expanduser('~/.fitrc'))", true),
+        (".fitrc", "Path.home() / '.fitrc'", true),
+        (".fitrc", "fit", false),
+        (".other", "cat ~/.other", false),
+        ("data/a", "cat ~/data/$name", true),
+        ("data/a", "cat data/a", false),
+    ] {
+        let mut stage = Stage::new(&files, &[(missing, Fact::Missing)]);
+        stage.command.texts.push(line.into());
+        assert_eq!(matches!(stage.change(), Some(Change::AtHome(_))), is_lacked, "{line}");
+
+        stage.command.ignored_variables.insert("HOME".to_owned());
+        assert_eq!(stage.change(), None, "{line}");
+    }
+}
+
+#[test]
+fn after_the_run_no_change_hides_a_wrong_file() {
+    let facts = [("/d/a", file("one")), ("", Fact::ScratchListing(names(".out", false)))];
+    let mut stage = Stage::new(&[("/d/a", "two"), ("/p/a.csv", "")], &facts);
+    stage.command.texts.push("cat *.csv".into());
+    stage.command.has_run = true;
+    assert_eq!(stage.change(), Some(Change::Lacked("/p/a.csv".into())));
+}
+
+#[test]
+fn data_is_not_absent_if_the_other_part_has_found_some() {
+    let mut stage = Stage::new(&[("/d/a", "")], &[("/d/b", Fact::Missing), ("/d/a", file(""))]);
+    stage.command.texts.push("cat ../d/*".into());
+    stage.own.site = None;
+    stage.common.site = None;
+
+    stage.common.entries.extend(stage.own.entries.pop());
+    assert_eq!(stage.change(), None);
+    stage.common.entries.clear();
+    assert_eq!(stage.change(), Some(Change::Lacked("/d".into())));
+}
+
+#[test]
+fn a_changed_variable_comes_with_the_file_that_names_it() {
+    let files = [("/usr/lib/x.so", "THREADS"), ("/p/in/form", "$RATE")];
+    for (name, file) in
+        [("THREADS", Some("/usr/lib/x.so")), ("RATE", Some("/p/in/form")), ("SEED", None)]
+    {
+        let mut stage = Stage::new(&files, &[("/usr/lib/x.so", Fact::Library)]);
+        stage.command.texts.push("fit $SEED".into());
+        stage.command.local_inputs.push("/p/in/form".into());
+        stage.command.variables.insert(name.to_owned(), Digest(1));
+
+        let named_in = file.map(PathBuf::from);
+        assert_eq!(stage.change(), Some(Change::Variable { name: name.to_owned(), named_in }));
     }
 }

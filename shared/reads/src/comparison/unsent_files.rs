@@ -1,20 +1,73 @@
 //! Finds the user's files that a listing of the task's folder may have been meant to find.
 //!
-//! A file is suspect only if the task has seen no file with the same ending, because it has
-//! probably found its inputs otherwise. It counts if the user's own code has a pattern for it.
+//! In a subfolder that has local inputs, every file that the task has not seen counts. Elsewhere, a
+//! file is suspect only if the task has seen none with the same ending, because it has probably
+//! found its inputs otherwise. It counts if the user's own code has a pattern for it.
 
-use super::code::Question;
+use super::code::{Question, Suspects};
 use super::paths::{PathComparison, is_by_product_name, module_name};
-use super::{Change, Found, LocalFiles, PartFindings};
-use crate::list::{Fact, ListPart, Listing, ending};
+use super::{Change, Found, LocalFiles, PartFindings, WRONG_FILES_MAX};
+use crate::list::{Fact, ListPart, Listing, Place, ending};
 use lote_shared::snapshots::index::as_path;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
 /// The search of subfolders looks at this many names, beginning with the nearest.
 const NAMES_BELOW_MAX: usize = 5_000;
 
+/// What has been found out about the user's folder. Many lists ask the same.
+#[derive(Default)]
+pub(super) struct UnsentFiles {
+    /// A file of each ending in the subfolders.
+    below: OnceCell<BTreeMap<Vec<u8>, PathBuf>>,
+    by_listing: RefCell<BTreeMap<(PathBuf, Listing), Suspects>>,
+    /// The names in each folder of inputs that a task should have seen.
+    expected_names: RefCell<BTreeMap<PathBuf, Vec<Vec<u8>>>>,
+}
+
 impl PathComparison<'_> {
+    /// Judges a [`Fact::InputListing`].
+    pub fn find_unlisted_files(
+        &self,
+        seen: &[Vec<u8>],
+        folder: &Path,
+        files: &mut dyn LocalFiles,
+        findings: &mut PartFindings,
+    ) {
+        if !self.command.is_some_and(|command| command.input_folders.contains(folder)) {
+            return;
+        }
+
+        let mut by_folder = self.unsent.expected_names.borrow_mut();
+        let expected = by_folder
+            .entry(folder.to_owned())
+            .or_insert_with(|| self.expected_names(folder, files));
+        let seen: BTreeSet<&Vec<u8>> = seen.iter().collect();
+
+        let unseen = expected.iter().filter(|name| !seen.contains(name)).take(WRONG_FILES_MAX);
+        findings.changes.add(unseen.map(|name| Change::Unlisted(folder.join(as_path(name)))));
+    }
+
+    /// Leaves out the files of the project, which the task has seen, and what `--each` skips.
+    fn expected_names(&self, folder: &Path, files: &mut dyn LocalFiles) -> Vec<Vec<u8>> {
+        let mut names = files.list(folder).unwrap_or_default();
+        names.retain(|name| {
+            let path = folder.join(as_path(name));
+            let is_in_project = self.project().is_some_and(|it| it.fact(&path).is_some());
+            if is_in_project || !self.is_visible(name, &path) {
+                return false;
+            }
+            files.look(&path) != Found::Folder || files.delivering_stage(&path).is_none()
+        });
+        names
+    }
+
+    fn is_visible(&self, name: &[u8], path: &Path) -> bool {
+        !name.starts_with(b".") && !is_by_product_name(name) && self.may_count(path)
+    }
+
+    /// Judges a [`Fact::ScratchListing`].
     pub fn find_unsent_files(
         &self,
         listing: &Listing,
@@ -22,6 +75,19 @@ impl PathComparison<'_> {
         files: &mut dyn LocalFiles,
         findings: &mut PartFindings,
     ) {
+        let mut by_listing = self.unsent.by_listing.borrow_mut();
+        let known = by_listing.entry((folder.to_owned(), listing.clone()));
+        let suspects = known.or_insert_with(|| self.find_suspects(listing, folder, files));
+        findings.suspects.extend(suspects.clone());
+    }
+
+    fn find_suspects(
+        &self,
+        listing: &Listing,
+        folder: &Path,
+        files: &mut dyn LocalFiles,
+    ) -> Suspects {
+        let mut suspects = Suspects::default();
         let has_seen = |name: &[u8]| listing.names.iter().any(|seen| seen == name);
         for name in files.list(folder).unwrap_or_default() {
             let ending = ending(&name).unwrap_or_default();
@@ -36,7 +102,7 @@ impl PathComparison<'_> {
             }
 
             let mut suspect = |question, word: &str| {
-                findings.suspects.add(question, word, Change::Lacked(path.clone()));
+                suspects.add(question, word, Change::Lacked(path.clone()));
             };
             if listing.is_import {
                 suspect(Question::OwnImport, &module_name(&name));
@@ -46,7 +112,44 @@ impl PathComparison<'_> {
                 suspect(Question::Ending, &String::from_utf8_lossy(ending));
             }
             for pattern in prefix_patterns(&String::from_utf8_lossy(&name)) {
-                suspect(Question::Prefix, &pattern);
+                suspect(Question::Argument, &pattern);
+            }
+        }
+        suspects
+    }
+
+    /// A task without the user's `HOME` looks for `~/.fitrc` in its own folder.
+    pub fn find_unsent_files_at_home(
+        &self,
+        part: &ListPart,
+        files: &mut dyn LocalFiles,
+        findings: &mut PartFindings,
+    ) {
+        let Some((command, home)) = self.command.zip(self.surroundings.home.as_ref()) else {
+            return;
+        };
+        if command.variables.contains_key("HOME") || command.ignored_variables.contains("HOME") {
+            return;
+        }
+
+        let missing = part.entries.iter().filter(|it| it.place == Place::Task);
+        for entry in missing.filter(|it| it.fact == Fact::Missing && !it.path.starts_with(b"..")) {
+            let path = home.join(as_path(&entry.path));
+            if !self.may_count(&path)
+                || self.surroundings.is_in_cache(&path)
+                || files.look(&path) == Found::Missing
+            {
+                continue;
+            }
+
+            // Libraries look for many such files, so only those that the user's code names count.
+            let relative = String::from_utf8_lossy(&entry.path);
+            let first_name = relative.split('/').next().unwrap_or_default();
+            let change = Change::AtHome(path);
+            if relative.starts_with('.') {
+                findings.suspects.add(Question::Argument, &relative, change);
+            } else {
+                findings.suspects.add(Question::OwnName, &format!("~/{first_name}"), change);
             }
         }
     }
@@ -71,10 +174,10 @@ impl PathComparison<'_> {
             return;
         }
 
-        for (ending, path) in self.files_below.get_or_init(|| self.search_subfolders(files)) {
+        for (ending, path) in self.unsent.below.get_or_init(|| self.search_subfolders(files)) {
             if !seen_endings.contains(ending) {
                 let word = String::from_utf8_lossy(ending);
-                findings.suspects.add(Question::EndingBelow, &word, Change::Lacked(path.clone()));
+                findings.suspects.add(Question::Ending, &word, Change::Lacked(path.clone()));
             }
         }
     }
@@ -92,7 +195,7 @@ impl PathComparison<'_> {
             for name in files.list(&folder).unwrap_or_default().into_iter().take(names_left) {
                 names_left -= 1;
                 let path = folder.join(as_path(&name));
-                if name.starts_with(b".") || is_by_product_name(&name) || !self.may_count(&path) {
+                if !self.is_visible(&name, &path) {
                     continue;
                 }
 

@@ -2,7 +2,7 @@
 //! of `lote make` in its user's folder is observed too, but its observer writes the journal itself.
 
 use super::{AttemptActor, AttemptPlan, AttemptSubject};
-use crate::attempt::read_lists::EncodedPart;
+use crate::attempt::read_lists::{EncodedPart, ListOwner};
 use crate::attempt::state_machine::ProcessEnd;
 use crate::disk::layout::TRACE_FILE;
 use crate::node_files::open_below;
@@ -43,7 +43,7 @@ pub(super) enum TracerExit {
 
 impl AttemptPlan {
     /// Returns `None` unless the task belongs to a stored job, and is observed.
-    fn list_target(&self) -> Option<&ListTarget> {
+    pub(super) fn list_target(&self) -> Option<&ListTarget> {
         self.subject.stamped_inputs()?.lists.as_deref()
     }
 
@@ -126,7 +126,8 @@ impl AttemptPlan {
 
         let is_in_project = self.is_in_project();
         let task = TracedTask { header, sent: target.sent, project: &project, is_in_project };
-        let [common, own] = trace.into_parts(task);
+        let [mut common, mut own] = trace.into_parts(task);
+        self.host.read_lists.move_shared_entries(target.run, &mut common, &mut own);
         Ok([EncodedPart::new(&common)?, EncodedPart::new(&own)?])
     }
 
@@ -244,6 +245,7 @@ impl AttemptActor {
     pub(super) fn store_read_list(
         &self,
         store: ClusterStore,
+        owner: ListOwner,
     ) -> impl Future<Output = Result<Option<ListId>, FailureInfo>> + use<> {
         let observed = self.plan.list_target().map(|target| (self.plan.clone(), target.clone()));
         let failure = |error: &dyn std::error::Error| {
@@ -260,7 +262,8 @@ impl AttemptActor {
             let read = crate::spans::spawn_blocking(read).await.map_err(|error| failure(&error))?;
             let (parts, target) = read.map_err(|error| failure(&error))?;
 
-            let stored = host.read_lists.store(&store, &target, parts, producer, host.retries);
+            let stored =
+                host.read_lists.store(&store, &target, parts, owner, producer, host.retries);
             stored.await.map(Some).map_err(|error| failure(&error))
         }
     }

@@ -90,6 +90,8 @@ impl AttemptPlan {
         let AttemptSubject::Task(work) = subject else { return common };
         AttemptSettings {
             uploads: work.launch.spec.output_files.iter().map(|file| file.condition).collect(),
+            stores_failed_reads: self.list_target().is_some()
+                && !work.launch.spec.output_files.is_empty(),
             wall_clock_ms: work.launch.wall_clock_ms,
             last_try: work.launch.last_try,
             has_more_memory_to_come: work.launch.grant.has_more_to_come,

@@ -1,6 +1,7 @@
 //! Uploads the output files of an attempt whose process has ended.
 
 use super::{AttemptActor, AttemptSubject};
+use crate::attempt::read_lists::ListOwner;
 use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::upload::{self, PreparedUploads, ReadPermissions, UploadContext};
 use crate::spans::spawn_blocking;
@@ -23,6 +24,10 @@ struct FoundResults {
 
 impl AttemptActor {
     pub(super) fn upload_files(&mut self, indices: &[usize], ctx: &mut Context<Self>) {
+        if indices.is_empty() {
+            return self.upload_failed_reads(ctx);
+        }
+
         let mut store = self.store();
         let files: Arc<[OutputFile]> = self.output_files(indices).into();
         let context = Arc::new(self.upload_context(&files));
@@ -32,7 +37,7 @@ impl AttemptActor {
 
         let retries = self.host.retries;
         let paths = self.plan.subject.stamped_inputs().map(|inputs| inputs.paths);
-        let store_list = self.store_read_list(store.clone());
+        let store_list = self.store_read_list(store.clone(), ListOwner::Results);
         let has_project = self.has_project();
         let find = self.find_results(files.clone(), context.clone(), rules.clone());
         let found_small = self.await_small_results(ctx);
@@ -60,6 +65,15 @@ impl AttemptActor {
                 upload::upload_by_rules(&store, uploads, &files, &context, &rules, extras, retries);
             Ok(uploading.await.or(mounted.err()))
         };
+        self.cancellable = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
+    }
+
+    /// Lets the client say which of its user's files a failed task has lacked.
+    fn upload_failed_reads(&mut self, ctx: &mut Context<Self>) {
+        let store = self.store();
+        let store_list = self.store_read_list(store, ListOwner::FailedTask);
+
+        let work = async move { Ok(store_list.await.err()) };
         self.cancellable = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
     }
 

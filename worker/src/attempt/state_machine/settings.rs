@@ -15,6 +15,9 @@ pub struct AttemptSettings {
     pub starts_with_process: bool,
     /// The upload condition of each output file, in the order of the files.
     pub uploads: Vec<UploadCondition>,
+    /// Whether a command that fails for good has an upload even without due files, which stores the
+    /// list of what it has read.
+    pub stores_failed_reads: bool,
     /// The attempt's time limit; `None` = no limit.
     pub wall_clock_ms: Option<u64>,
     /// Whether the task has no retry left, so that a non-zero exit code is final.

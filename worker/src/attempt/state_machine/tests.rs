@@ -186,6 +186,16 @@ fn uploads_follow_their_condition_and_only_the_final_attempt() {
 }
 
 #[test]
+fn an_observed_command_that_fails_for_good_stores_its_reads() {
+    let observed = AttemptSettings { stores_failed_reads: true, ..simple() };
+    let upload = vec![AttemptEffect::Upload(Vec::new())];
+    check_running(observed.clone(), &[(200, exited(1, ExitCause::Itself), upload)]);
+
+    let retried = AttemptSettings { last_try: false, ..observed };
+    check_running(retried, &[(200, exited(1, ExitCause::Itself), finish(exit(1)))]);
+}
+
+#[test]
 fn a_warning_comes_once_before_each_end() {
     let warned = |warn_before_ms| AttemptSettings {
         warn_before_ms: Some(warn_before_ms),

@@ -121,7 +121,12 @@ impl CallDecoder {
                 self.on_execute(thread, &path)?;
             }
 
-            Call::Look(argument) | Call::Enter(argument) => {
+            Call::TestRights(argument) if number(argument.text + 1) & libc::R_OK != 0 => {
+                let path = path_of(argument)?;
+                self.witness.record(thread, Operation::TestReading(&path));
+                self.count_look(thread, path, Access::Look);
+            }
+            Call::Look(argument) | Call::Enter(argument) | Call::TestRights(argument) => {
                 let path = path_of(argument)?;
                 self.on_look(thread, path, Access::Look);
             }
@@ -214,7 +219,10 @@ impl CallDecoder {
 
     fn on_look(&mut self, thread: pid_t, path: Vec<u8>, access: Access) {
         self.witness.record(thread, Operation::Look(&path, access));
+        self.count_look(thread, path, access);
+    }
 
+    fn count_look(&mut self, thread: pid_t, path: Vec<u8>, access: Access) {
         let recent = self.threads.entry(thread).or_default();
         let earlier_looks = if recent.path == path { recent.looks } else { 0 };
         recent.looks = if access == Access::Look { earlier_looks.saturating_add(1) } else { 0 };

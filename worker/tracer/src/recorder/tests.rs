@@ -149,3 +149,24 @@ fn too_many_files_are_recorded_by_their_folders() {
     task.read("v1/b");
     assert_eq!(task.entries(), "~/v1/a:File ~/v1:Summary");
 }
+
+#[test]
+fn a_subfolder_is_listed_by_name_unless_the_task_writes_into_it() {
+    let mut task = Task::new();
+    fs::create_dir(as_path(&task.path("worker/wd/in"))).unwrap();
+    task.recorder.list(&task.path("worker/wd/in"), false);
+    assert_eq!(task.entries(), "in:InputListing in:Listing");
+
+    task.create("worker/wd/in/out");
+    assert_eq!(task.entries(), "in:Listing");
+}
+
+#[test]
+fn a_file_is_marked_as_opened_only_if_a_search_may_have_found_it() {
+    let mut task = Task::new();
+    task.recorder.read_content(1, &task.path("worker/wd/input"), Access::Look);
+    assert_eq!(task.entries(), "input:Present");
+
+    task.recorder.list(&task.path("worker/wd"), false);
+    assert_eq!(task.entries(), "input:Present input:Opened :Listing");
+}

@@ -4,7 +4,7 @@ use super::deliver::LocalFolder;
 use super::outcome::MakeOutcome;
 use crate::shell_line;
 use crate::stored::moves;
-use crate::stored::observation::{StageObserver, earlier_stages};
+use crate::stored::observation::{CheckedStage, StageObserver, earlier_stages};
 use crate::stored::submission::{PendingJob, save_recipe};
 use anyhow::Context;
 use lote_api::file_storage::job_files::JobFiles;
@@ -126,6 +126,7 @@ impl SubmittedStage {
                 note!("{hint}");
             }
             if !self.has_project
+                && self.observer.is_none()
                 && let Some(hint) = shell_line::explain_missing_files(&ended.failures)
             {
                 note!("{hint}");
@@ -155,7 +156,16 @@ impl SubmittedStage {
         ended: EndedJob,
         local_folder: Option<&LocalFolder>,
     ) -> anyhow::Result<MakeOutcome> {
-        let changed_read = self.check_reads(client).await?;
+        let checked = self.check_reads(client).await?;
+        if let Some(checked) = checked.as_ref().filter(|_| !ended.has_succeeded())
+            && checked.has_failed_with_wrong_files()
+        {
+            checked.print_wrong_files_of_failed_tasks();
+            if self.skipping.take().is_some() {
+                note!("--skip-failed skips no task that has lacked a file of yours");
+            }
+        }
+
         let has_skipped = self.skip_failed_tasks(client, &ended).await?;
         if !ended.has_succeeded() && !has_skipped {
             moves::undo_for_failed_tasks(client, &self.request, &self.moves).await?;
@@ -170,7 +180,7 @@ impl SubmittedStage {
         };
         let (mut check, stale) = self.check(client).await?;
         earlier_stages::complete(client, &mut check).await?;
-        if let Some(problem) = changed_read {
+        if let Some(problem) = checked.and_then(|it| it.find_problem(&self.request.stage.job)) {
             self.name_cause(&mut check, problem);
         }
         if pruned == Some(PruneOutcome::Unconfirmed) {
@@ -194,15 +204,15 @@ impl SubmittedStage {
     }
 
     /// Compares what the tasks have read, and saves the verdict, on which the cluster's check
-    /// depends. Returns why tasks are outdated already.
-    async fn check_reads(&mut self, client: &Client) -> anyhow::Result<Option<Problem>> {
+    /// depends.
+    async fn check_reads(&mut self, client: &Client) -> anyhow::Result<Option<CheckedStage>> {
         let is_needed = !self.is_unchanged();
         let Some(observer) = self.observer.as_mut().filter(|_| is_needed) else { return Ok(None) };
 
         let checked = observer.check(client).await?;
         checked.save(client).await?;
         checked.print_unobserved();
-        Ok(checked.find_problem(&self.request.stage.job))
+        Ok(Some(checked))
     }
 
     /// The cluster knows that tasks are outdated, but not which file or variable has changed.

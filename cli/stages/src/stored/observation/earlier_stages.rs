@@ -8,20 +8,20 @@ use lote_api::stored_jobs::problems::{Problem, StageCheck};
 use lote_api::stored_jobs::read_lists::SavedCheck;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_client::Client;
-use lote_reads::comparison::{Change, Surroundings};
+use lote_reads::comparison::Surroundings;
 use lote_shared::machine_id;
 use std::path::{Path, PathBuf};
 
 /// Stands for the user's folder if a stage was submitted from none.
 const NO_FOLDER: &str = "/nonexistent";
 
-/// Adds the problem of the earliest stage whose files have changed, unless there is one already.
+/// Adds a problem for each stage whose files have changed, unless the cluster has found one.
 pub(in crate::stored) async fn complete(
     client: &Client,
     check: &mut StageCheck,
 ) -> anyhow::Result<()> {
-    for stage in check.observed.iter().rev() {
-        if check.problems.is_empty() {
+    if check.problems.is_empty() {
+        for stage in &check.observed {
             check.problems.extend(find_problem(client, stage).await?);
         }
     }
@@ -50,7 +50,7 @@ async fn find_problem(client: &Client, stage: &StageId) -> anyhow::Result<Option
         explain::count_tasks(fetched.compare(&surroundings, None).changes, &fetched.lists);
     if changes.is_empty() && origin.is_some() {
         let source = StageSources::find_changed(client, stage, Path::new(folder)).await?;
-        changes.extend(source.map(|path| (Change::Changed(path), 1)));
+        changes.extend(source.map(|change| (change, 1)));
     }
 
     let job = &stage.job;

@@ -16,9 +16,11 @@ use lote_types::model::files::result_stamp::ListId;
 use lote_types::parse::shell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 use std::path::Path;
 
 const CHANGES_SHOWN_MAX: usize = 3;
+const FURTHER_FILES_SHOWN_MAX: usize = 3;
 const CONCURRENT_DELETIONS_MAX: usize = 16;
 
 pub(super) const NEW_HOME: &str = "the command or a file that it sends names HOME or `~`, which \
@@ -35,6 +37,10 @@ pub(in crate::stored) struct CheckedStage {
     verdict: SavedCheck,
     /// Each change with the number of tasks that it concerns, the most common first.
     changes: Vec<(Change, u64)>,
+    /// The changes that have a [`Change::wrong_file`], for the tasks that have succeeded.
+    wrong_files: BTreeSet<Change>,
+    /// The same for those that have failed.
+    wrong_files_of_failed: BTreeSet<Change>,
     /// Why some tasks were not observed, and their number.
     unobserved: Option<(String, u64)>,
     /// Whether the current folder is sent.
@@ -48,7 +54,7 @@ impl CheckedStage {
         verdict: SavedCheck,
         has_project: bool,
     ) -> CheckedStage {
-        let FetchedLists { lists, parts } = fetched;
+        let FetchedLists { lists, failed, parts } = fetched;
         let mut unobserved = None;
         for (list, tasks) in lists.used.iter().filter(|(_, tasks)| **tasks > 0) {
             if let Some(blindness) = parts.get(&list.common).and_then(|it| it.blindness.as_ref()) {
@@ -56,8 +62,21 @@ impl CheckedStage {
             }
         }
 
+        let of_list = |list: &ListId| comparison.wrong_files.get(list).cloned().unwrap_or_default();
+        let latest = lists.used.iter().filter(|(_, tasks)| **tasks > 0).map(|(list, _)| list);
+        let wrong_files = latest.flat_map(of_list).collect();
+        let wrong_files_of_failed = failed.iter().flat_map(of_list).collect();
+
         let changes = count_tasks(comparison.changes, &lists);
-        CheckedStage { lists, verdict, changes, unobserved, has_project }
+        CheckedStage {
+            lists,
+            verdict,
+            changes,
+            wrong_files,
+            wrong_files_of_failed,
+            unobserved,
+            has_project,
+        }
     }
 
     pub fn outdated_lists(&self) -> BTreeSet<ListId> {
@@ -101,22 +120,34 @@ impl CheckedStage {
 
     /// For a job that has ended, why its results are outdated already.
     pub fn find_problem(&self, job: &str) -> Option<Problem> {
-        self.changes.first().map(|(change, tasks)| self.explain(job, change, *tasks))
+        let first =
+            || self.changes.first().map(|(change, tasks)| self.explain(job, change, *tasks));
+        self.find_wrong_files(job).or_else(first)
     }
 
     /// For a job that has ended, a file that its tasks lacked, or that they took for an input.
     pub fn find_wrong_files(&self, job: &str) -> Option<Problem> {
         let mut changes = self.changes.iter();
-        let (change, tasks) =
-            changes.find(|(change, _)| matches!(change, Change::Lacked(_) | Change::Mixed(_)))?;
+        let (change, tasks) = changes.find(|(change, _)| change.wrong_file().is_some())?;
         Some(self.explain(job, change, *tasks))
+    }
+
+    /// Whether a task may have failed only because it did not see the user's folder.
+    pub fn has_failed_with_wrong_files(&self) -> bool {
+        !self.wrong_files_of_failed.is_empty()
+    }
+
+    pub fn print_wrong_files_of_failed_tasks(&self) {
+        if let Some(change) = self.wrong_files_of_failed.first() {
+            let message = describe_with_others(change, &self.wrong_files_of_failed);
+            note!("{}; {}", one_line(&message), advise(change, self.has_project));
+        }
     }
 
     fn explain(&self, job: &str, change: &Change, tasks: u64) -> Problem {
         let message = match change {
-            Change::Lacked(_) | Change::Mixed(_) | Change::Dropped(_) | Change::Lost => {
-                describe(change)
-            }
+            _ if change.wrong_file().is_some() => describe_with_others(change, &self.wrong_files),
+            Change::Dropped(_) | Change::Lost => describe(change),
             _ => format!("{} since a task of job `{job}` started", describe(change)),
         };
         to_problem(job, change, tasks, message, advise(change, self.has_project))
@@ -150,9 +181,12 @@ pub(super) fn to_problem(
         | Change::Appeared(path)
         | Change::Gone(path)
         | Change::Lacked(path)
+        | Change::Unlisted(path)
+        | Change::Denied(path)
+        | Change::AtHome(path)
         | Change::Mixed(path)
         | Change::Program(path) => Some(path.to_string_lossy().into_owned()),
-        Change::Variable(name) | Change::Dropped(name) => Some(format!("${name}")),
+        Change::Variable { name, .. } | Change::Dropped(name) => Some(format!("${name}")),
         Change::Sent | Change::Unobserved | Change::Forced | Change::Lost => None,
     };
     Problem { kind: ProblemKind::Outdated, job: job.to_owned(), count, example, message, remedy }
@@ -160,6 +194,20 @@ pub(super) fn to_problem(
 
 fn count(tasks: u64) -> String {
     if tasks == 1 { "1 task".to_owned() } else { format!("{tasks} tasks") }
+}
+
+/// Adds the further files with which the same has happened.
+fn describe_with_others(change: &Change, all: &BTreeSet<Change>) -> String {
+    let others = all.iter().filter(|it| *it != change && discriminant(*it) == discriminant(change));
+    let mut paths = others.filter_map(Change::wrong_file);
+    let shown = paths.by_ref().take(FURTHER_FILES_SHOWN_MAX);
+    let names = Vec::from_iter(shown.map(|path| format!("`{}`", short_path(path))));
+    if names.is_empty() {
+        return describe(change);
+    }
+
+    let more = if paths.next().is_some() { ", …" } else { "" };
+    format!("{} (likewise {}{more})", describe(change), names.join(", "))
 }
 
 pub(super) fn describe(change: &Change) -> String {
@@ -170,10 +218,24 @@ pub(super) fn describe(change: &Change) -> String {
         Change::Lacked(path) => {
             format!("a task looked for `{}`, but was not sent your file", short_path(path))
         }
+        Change::Unlisted(path) => format!(
+            "a task listed `{}`, but was not sent your file `{}`",
+            short_path(path.parent().unwrap_or(path)),
+            short_path(path)
+        ),
+        Change::Denied(path) => {
+            format!("a task was denied access to `{}`, which you can read", short_path(path))
+        }
+        Change::AtHome(path) => {
+            format!("a task lacked `{}`, because its HOME is its scratch folder", short_path(path))
+        }
         Change::Mixed(path) => {
             format!("a task took the project's file `{}` for an input", short_path(path))
         }
-        Change::Variable(name) => format!("the variable {name} has changed"),
+        Change::Variable { name, named_in: None } => format!("the variable {name} has changed"),
+        Change::Variable { name, named_in: Some(file) } => {
+            format!("the variable {name} has changed, which `{}` may read", short_path(file))
+        }
         Change::Dropped(name) => {
             format!("your code names the variable {name}, which you have set, but tasks do not get")
         }
@@ -209,6 +271,21 @@ fn advise(change: &Change, has_project: bool) -> String {
             };
             format!("{send}, or add `{}` if the tasks do not need the file", ignore(path))
         }
+        Change::Unlisted(path) => format!(
+            "remove --store, so that the stage runs in your folder, or name the files that each \
+             task needs with --input. If a task should see only its own inputs there, add `{}`",
+            ignore(path.parent().unwrap_or(path))
+        ),
+        Change::Denied(path) => format!(
+            "remove --store, so that the stage runs as you, or send it with --input or --with, or \
+             add `{}` if the tasks do not need it",
+            ignore(path)
+        ),
+        Change::AtHome(path) => format!(
+            "remove --store, so that the stage runs as you, or copy it to the same path below your \
+             folder and send it with --input, or add `{}` if the tasks do not need it",
+            ignore(path)
+        ),
         Change::Mixed(_) => "add it to .loteignore, or its whole folder if that has only such \
             files. If the tasks need it, name it in your code, or give the input a folder of its \
             own with `--input FOLDER=lote:…`"
@@ -222,7 +299,7 @@ fn advise(change: &Change, has_project: bool) -> String {
                 "pass it with `--env {name}`, or add `--ignore '${name}'` if they do not need it"
             )
         }
-        Change::Variable(_)
+        Change::Variable { .. }
         | Change::Program(_)
         | Change::Sent
         | Change::Unobserved

@@ -9,12 +9,14 @@ use lote_api::stored_jobs::recipe::StageId;
 use lote_client::Client;
 use lote_client::connection::outage_retry::with_retries;
 use lote_reads::comparison::{Comparison, StageCommand, Surroundings, compare};
-use lote_reads::list::ListPart;
-use lote_types::model::files::result_stamp::Digest;
+use lote_reads::list::{ListPart, parse_failure_mark};
+use lote_types::model::files::result_stamp::{Digest, ListId};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct FetchedLists {
     pub lists: StageLists,
+    /// The lists of failed tasks, if they have been asked for.
+    pub failed: BTreeSet<ListId>,
     /// It lacks the parts that are lost or damaged.
     pub parts: BTreeMap<Digest, ListPart>,
 }
@@ -26,9 +28,20 @@ impl FetchedLists {
             let lists: StageLists = with_retries(|| client.ask(request.clone())).await?;
             let digests = lists.used.keys().flat_map(|list| [list.common, list.own]);
             let parts = fetch_parts(client, stage, digests.collect()).await?;
-            anyhow::Ok(FetchedLists { lists, parts })
+            anyhow::Ok(FetchedLists { lists, failed: BTreeSet::new(), parts })
         };
         fetch.await.with_context(|| format!("could not find out what job `{}` has read", stage.job))
+    }
+
+    /// No result names these lists, so they last only until a verdict is saved.
+    pub async fn add_failed(&mut self, client: &Client, stage: &StageId) -> anyhow::Result<()> {
+        self.failed.extend(self.lists.unused.iter().filter_map(|it| parse_failure_mark(&it.name)));
+
+        let digests = self.failed.iter().flat_map(|list| [list.common, list.own]);
+        let lacking = digests.filter(|digest| !self.parts.contains_key(digest)).collect();
+        let parts = fetch_parts(client, stage, lacking).await;
+        self.parts.extend(parts.context("could not find out what the failed tasks have read")?);
+        Ok(())
     }
 
     /// Blocks.
@@ -37,11 +50,11 @@ impl FetchedLists {
         surroundings: &Surroundings,
         command: Option<&StageCommand>,
     ) -> Comparison {
-        if self.lists.used.is_empty() {
+        let lists = Vec::from_iter(self.lists.used.keys().chain(&self.failed).copied());
+        if lists.is_empty() {
             return Comparison::default();
         }
 
-        let lists = Vec::from_iter(self.lists.used.keys().copied());
         let mut files = DiskFiles::open(&format!("the lists of {}", self.lists.salt));
         let comparison = compare(&lists, &self.parts, surroundings, command, &mut files);
         files.save();
