@@ -46,7 +46,11 @@ class Machine(Cluster):
         source = Path(__file__).parents[1] / "cluster/nvml.c"
         subprocess.run(["cc", "-shared", "-fPIC", "-o", self.home / "libnvidia-ml.so.1", source], check=True)
         self.variables |= {"LD_LIBRARY_PATH": str(self.home), "STAND_IN": str(self.home)}
-        devices = [{"name": n, "containerEdits": {"deviceNodes": [{"path": f"/dev/dri/card{n}"}]}} for n in "01"]
+        # The runtime knows the cards only by their UUIDs.
+        (self.home / "named").write_text("1")
+        devices = [
+            {"name": f"GPU-{n}abc", "containerEdits": {"deviceNodes": [{"path": f"/dev/dri/card{n}"}]}} for n in "01"
+        ]
         (self.home / "cdi").mkdir()
         described = {"cdiVersion": "0.5.0", "kind": "nvidia.com/gpu", "devices": devices}
         (self.home / "cdi/nvidia.json").write_text(json.dumps(described))

@@ -76,6 +76,8 @@ def test_a_command_runs_in_an_image(job, tmp_path):
     lote("job", "retry", "look", "--wait")
     assert lote("job", "cat", "look-retry-1")[1] == printed
     assert lote(*run, input="ls /etc/of-the-image\n")[:2] == (0, printed)
+    shared_memory = lote(*run, "--memory", "200M", "--", "cat", "/proc/mounts")[1]
+    assert any(" /dev/shm " in mount and "size=204800k" in mount for mount in shared_memory.splitlines()), shared_memory
     assert "cannot be used with" in lote(*run, "--here", "--", "pwd")[2]
     assert lote("schedule", "create", "looks", *run[1:], input="ls /etc/of-the-image\n")[0] == 0
     lote("job", "wait", "looks:job-1")

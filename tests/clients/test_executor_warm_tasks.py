@@ -24,6 +24,7 @@ from executor_project import cluster_for_calls, enter_project
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from lote._caller import Caller
 from lote._channel import Channel
+from lote._demand import Demand
 from lote._link import Link
 from lote._ranges import format_ranges, parse_ranges
 from lote_cluster import wait_for
@@ -135,7 +136,7 @@ def slow_set_up(monkeypatch):
 
     monkeypatch.setattr(Link, "_plan_turn", plan_short_turn)
     monkeypatch.setattr("lote._link._IDLE_S", 0.1)
-    monkeypatch.setattr("lote._waiting_jobs._ASKING_SHARE_MAX", math.inf)
+    monkeypatch.setattr("lote._demand._FRESH_S", math.inf)
 
 
 def test_a_task_with_a_slow_set_up_stays_until_another_job_waits(cluster, slow_set_up):
@@ -146,6 +147,32 @@ def test_a_task_with_a_slow_set_up_stays_until_another_job_waits(cluster, slow_s
         cluster.lote("submit", "--id", "other", "true")
         wait_for("the end of its turn", lambda: pool.submit(os.getpid).result() != process)
         wait_for("the other job", lambda: job_named(cluster, "other")["succeeded"])
+
+
+@pytest.mark.parametrize(
+    ("gaps_ms", "fits"),
+    [([None], True), ([3_600_000], True), ([30_000], False), ([0], True), ([3_600_000, 0], False), ([1, None], True)],
+)
+def test_a_call_of_a_minute_is_taken_unless_it_could_outlast_a_gap(gaps_ms, fits):
+    demand = Demand()
+    for gap_ms in gaps_ms:
+        demand.update({"isAwaited": True, "gapMs": gap_ms})
+    assert demand.fits_into_gap(60) == fits
+
+
+def test_a_backfilled_task_ends_with_its_gap_although_its_turn_goes_on(cluster, gate, monkeypatch):
+    monkeypatch.setattr("lote._link._TURN_MIN_S", 3_600)
+    monkeypatch.setattr("lote._link._IDLE_S", 3_600)
+    cluster.lote("submit", "--id", "in-the-way", "--cores", "1", "--time-limit", "5h", "--shell", gate.wait)
+    wait_for("its start", lambda: job_named(cluster, "in-the-way")["running"])
+    cluster.lote("submit", "--id", "wide", "--slots", "4", "--cores", "1", "true")
+
+    with lote.Executor(1) as pool:
+        process = warm_up(pool)
+        assert job_named(cluster, "wide")["active"] == 1
+        gate.open()
+        wait_for("the end of the gap", lambda: pool.submit(os.getpid).result() != process)
+    wait_for("the wide job", lambda: job_named(cluster, "wide")["succeeded"])
 
 
 def test_a_task_with_a_gpu_ends_after_an_exception():

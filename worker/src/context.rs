@@ -32,7 +32,7 @@ use lote_keeper::protocol::client::KeeperLink;
 use lote_keeper::protocol::other_builds::KeeperFeatures;
 use lote_keeper::protocol::wire::KeeperRequest;
 use lote_shared::ca_bundle;
-use lote_types::model::{BootId, MachineFault, PortRange};
+use lote_types::model::{BootId, HostHealth, MachineFault, NodeKey, PortRange};
 use lote_types::protocol::host::NodeGrant;
 use lote_types::spec::folder_snapshot::MOUNTS_LABEL;
 use parking_lot::Mutex;
@@ -107,7 +107,31 @@ pub struct HostContext {
     pub(crate) pins_cores: bool,
 }
 
+/// The first protocol in which a leader knows why a GPU is withheld.
+const WITHHELD_GPUS_PROTOCOL: u32 = 20;
+
 impl HostContext {
+    /// The machine's health, in a form that the leader can read. Idle GPUs are reported only for
+    /// the nodes that `is_own` accepts.
+    pub(crate) fn health(&self, is_own: impl Fn(NodeKey) -> bool) -> HostHealth {
+        let gpus = self.machine.gpus();
+        let cgroups = self.keeper_features.groups;
+        // A task that runs as the worker has no control group.
+        let has_cgroups = self.task_users != TaskUsers::Worker;
+        let health = HostHealth {
+            has_kernel_limits: has_cgroups && cgroups.has_controllers,
+            has_gpu_filter: has_cgroups && cgroups.filters_devices && gpus.can_be_filtered(),
+            has_old_keeper: self.keeper_features.is_old(),
+            usable_gpus: gpus.usable(),
+            gpu_troubles: gpus.problems(is_own),
+        };
+
+        if self.leader_protocol.load(Ordering::Relaxed) < WITHHELD_GPUS_PROTOCOL {
+            return health.for_version_19();
+        }
+        health
+    }
+
     /// Sends a request to the keeper. If the connection is lost, the worker's actors restart and
     /// read the keeper's state again.
     pub fn send_to_keeper(&self, request: KeeperRequest) {

@@ -577,7 +577,7 @@ impl HostLoop {
     fn hello(&self, attempts: Vec<(NodeKey, AttemptRef)>) -> Hello {
         let mut capacity = self.config.capacity.clone();
         capacity.set_gpus(self.context.machine.gpus().usable());
-        capacity.set_gpu_model(self.context.machine.gpus().model());
+        capacity.set_gpu_model(self.context.machine.gpus().models_label().as_deref());
         capacity.labels.push(self.context.mounts_label());
         if let Some(temporary) = &self.config.temporary {
             capacity.set_temporary(&temporary.announcement());
@@ -607,10 +607,8 @@ impl HostLoop {
         }
 
         self.context.outgoing.push(HostMessage::Survey(health_report::survey(&self.context)));
-        self.context.outgoing.push(HostMessage::Condition(health_report::current_condition(
-            &self.context,
-            &self.roots,
-        )));
+        let health = self.context.health(|node| self.roots.has(node));
+        self.context.outgoing.push(HostMessage::Condition(health));
 
         let keep: Arc<BTreeSet<AttemptRef>> = Arc::new(welcome.keep.into_iter().collect());
         self.context.ends.retain(&keep);

@@ -14,11 +14,11 @@ pub(crate) mod podman;
 pub(crate) mod sendmail;
 
 pub use gpu_choice::VisibleGpuLists;
-pub(crate) use gpus::VISIBLE_GPUS;
+pub(crate) use gpus::{OfferedGpus, VISIBLE_GPUS};
 
 use cores::Cores;
 use gpu_choice::GpuChoice;
-use gpus::{GpuAllocator, GpuRefusal};
+use gpus::GpuRefusal;
 use lote_keeper::isolation::systemd_scope::memory_limit_mib;
 use lote_keeper::sys::boottime_ms;
 use lote_types::model::{
@@ -63,7 +63,7 @@ struct MachineReservations {
     slot_numbers: BTreeSet<u32>,
     cores: Cores,
     shared_cores: watch::Sender<Vec<u32>>,
-    gpus: GpuAllocator,
+    gpus: OfferedGpus,
     /// The reservation of each subtask of a multi-node task, which the task's main command shares.
     shared: BTreeMap<(NodeKey, TaskKey), Weak<ResourceReservation>>,
 }
@@ -83,7 +83,7 @@ impl MachineResources {
     }
 
     fn new(gpu_choice: GpuChoice) -> MachineResources {
-        let gpus = GpuAllocator::new(gpu_choice);
+        let gpus = OfferedGpus::new(gpu_choice);
         let memory_fault = read_meminfo_mib("MemTotal").err().map(|error| {
             let message = format!(
                 "only {ASSUMED_MEMORY_MIB} MiB of memory are offered, because /proc/meminfo cannot \
@@ -146,7 +146,7 @@ impl MachineResources {
         self
     }
 
-    pub(crate) fn gpus(&self) -> MappedMutexGuard<'_, GpuAllocator> {
+    pub(crate) fn gpus(&self) -> MappedMutexGuard<'_, OfferedGpus> {
         MutexGuard::map(self.reservations.lock(), |reservations| &mut reservations.gpus)
     }
 
@@ -191,13 +191,18 @@ impl MachineResources {
         self.reservations.lock().shared_cores.subscribe()
     }
 
-    /// Reserves resources for a new task.
-    pub fn reserve(&self, holder: ReservationHolder, requested: &Resources) -> ResourceReservation {
+    /// Reserves resources for a new task, whose GPUs have to be of `gpu_type` if it names one.
+    pub fn reserve(
+        &self,
+        holder: ReservationHolder,
+        requested: &Resources,
+        gpu_type: Option<&str>,
+    ) -> ResourceReservation {
         let mut reservations = self.reservations.lock();
         let number = (1..).find(|number| !reservations.slot_numbers.contains(number)).unwrap_or(1);
         let cores = reservations.cores.choose(requested.cores);
-        let gpus = reservations.gpus.choose(requested.gpus);
-        let lacks_gpus = gpus == Err(GpuRefusal::Failed);
+        let gpus = reservations.gpus.choose(requested.gpus, gpu_type);
+        let lacks_gpus = gpus == Err(GpuRefusal::Unavailable);
         let splits_gpu_shares = gpus == Err(GpuRefusal::SplitsShares);
         let gpus = gpus.unwrap_or_default();
 
@@ -290,7 +295,7 @@ pub struct ResourceReservation {
     /// than its machine has.
     core_count: u32,
     pub gpus: Vec<String>,
-    /// Whether the task could not get its GPUs because a GPU has failed.
+    /// Whether the task could not get its GPUs because too few are still available.
     pub lacks_gpus: bool,
     /// Whether the task got no GPUs because it asked for several shares, but not for all.
     pub(crate) splits_gpu_shares: bool,
@@ -348,8 +353,8 @@ mod tests {
         let machine = MachineResources::detect(Some(2));
         assert_eq!(machine.has().gpus, 2);
         let one = Resources { gpus: 1, cores: 1, ..Resources::default() };
-        let first = machine.reserve(HOLDER, &one);
-        let second = machine.reserve(HOLDER, &one);
+        let first = machine.reserve(HOLDER, &one, None);
+        let second = machine.reserve(HOLDER, &one, None);
         let told = |reservation: &ResourceReservation, name: &str| {
             reservation
                 .settings()
@@ -361,19 +366,19 @@ mod tests {
         assert_eq!(told(&first, GPUS).as_deref(), Some("0"));
         assert_eq!(told(&second, GPUS).as_deref(), Some("1"));
         drop(first);
-        let third = machine.reserve(HOLDER, &one);
+        let third = machine.reserve(HOLDER, &one, None);
         assert_eq!(
             (told(&third, SLOT_VARIABLE).as_deref(), told(&third, GPUS).as_deref()),
             (Some("1"), Some("0"))
         );
-        let plain = machine.reserve(HOLDER, &Resources::default());
+        let plain = machine.reserve(HOLDER, &Resources::default(), None);
         assert_eq!(plain.settings(), [(SLOT_VARIABLE, "3".to_owned())]);
     }
 
     #[test]
     fn a_restarted_worker_restores_its_reservations() {
         let kept = MachineResources::detect(Some(2))
-            .reserve(HOLDER, &Resources { gpus: 1, ..Resources::default() })
+            .reserve(HOLDER, &Resources { gpus: 1, ..Resources::default() }, None)
             .settings();
         let environment: Vec<EnvironmentSetting> = kept
             .into_iter()
@@ -381,7 +386,7 @@ mod tests {
             .collect();
         let machine = MachineResources::detect(Some(2));
         let again = machine.restore_reservation(HOLDER, &environment).unwrap();
-        let next = machine.reserve(HOLDER, &Resources { gpus: 1, ..Resources::default() });
+        let next = machine.reserve(HOLDER, &Resources { gpus: 1, ..Resources::default() }, None);
         assert_eq!((again.slot_number, again.gpus.as_slice()), (1, &["0".to_owned()][..]));
         assert_eq!((next.slot_number, next.gpus.as_slice()), (2, &["1".to_owned()][..]));
         assert!(machine.restore_reservation(HOLDER, &[]).is_none());

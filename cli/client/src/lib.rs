@@ -248,6 +248,15 @@ impl Client {
         self.coordinators.current()
     }
 
+    /// One client for each coordinator, which never fails over to another.
+    pub fn for_each_coordinator(&self) -> Vec<Client> {
+        let only = |endpoints| {
+            let selector = CoordinatorSelector::new(self.http.clone(), vec![endpoints], None);
+            Client { coordinators: Arc::new(selector), ..self.clone() }
+        };
+        self.coordinators.all().into_iter().map(only).collect()
+    }
+
     /// The endpoints of all coordinators but the one that is named first, as `lote.env` lists them.
     pub fn others(&self) -> Vec<CoordinatorUrls> {
         let others = self

@@ -1,6 +1,7 @@
 //! Follows a job after its submission.
 
 pub mod delays;
+pub mod endless_wait;
 mod failure_origin;
 pub mod failures;
 pub(crate) mod full_disk;

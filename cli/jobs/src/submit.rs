@@ -262,6 +262,7 @@ pub async fn submit(
         let exit_code =
             follow::progress::wait_and_prune(&client, &id, output, resume.as_ref(), &earlier_runs)
                 .await;
+        let exit_code = follow::endless_wait::cancel_if_endless(&client, &id, exit_code).await;
         let verdict = match final_check {
             Some(check) => check.await,
             None => Ok(()),

@@ -15,6 +15,9 @@
 //!   which inputs to fetch in advance.
 //! * [`GangMember`]: builds each node's spec for a multi-node task.
 //! * [`LaunchBatch`]: builds the message that sends a host its assigned attempts.
+//! * [`OtherWaitingJobs`]: tells a warm task whether to make room for another job.
+//! * [`TaskWaits`]: finds the tasks that wait for jobs which their own resources keep from
+//!   starting.
 //!
 //! The dispatcher and the allocator only read the replicated state and propose commands; a decision
 //! counts once the state accepts it. So they can be dropped and rebuilt at any time: they keep only
@@ -33,6 +36,8 @@ mod owner_slots;
 mod planner;
 mod preemption_victims;
 mod resources_and_slots;
+mod room_demand;
+mod task_waits;
 
 pub use allocator::core_quota::{NodeTotals, explain_resize_error};
 pub use allocator::idle_capacity::{GIVES_WAY_METADATA, any_pool_awaits_first_node};
@@ -48,6 +53,8 @@ pub use launch_batch::{AttemptLaunch, LaunchBatch};
 pub use lote_types::model::pools::size_catalogue::{Catalogue, NodeSize};
 pub use order::queue_position::{explain_queue_position, queue_positions};
 pub use planner::{Forecast, TaskReservation};
+pub use room_demand::{OtherWaitingJobs, RoomDemand};
+pub use task_waits::TaskWaits;
 
 #[cfg(test)]
 mod tests;

@@ -49,10 +49,12 @@ use bytes::{Bytes, BytesMut};
 use errors::{Code, Error};
 use futures::StreamExt;
 use http_response::BatchResponse;
+use lote_core::scheduling::TaskWaits;
 use lote_core::state::accounts::access_tokens::Rights;
 use lote_core::state::accounts::audit::AuditActor;
 use lote_types::model::{AccountId, JobId, JobKey, Owner, Timestamp};
 use operations::{Operation, OwnedResource, RouteMatch};
+use parking_lot::Mutex;
 use request_context::{BatchCall, Query, VERSIONS};
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,6 +90,8 @@ pub struct BatchApi {
     /// [`PublicEndpoints`](crate::membership::join::PublicEndpoints).
     pub domain: Option<String>,
     pub own_clock: OwnClock,
+    /// The waits that tasks have reported to this coordinator.
+    pub task_waits: Arc<Mutex<TaskWaits>>,
 }
 
 impl std::fmt::Debug for BatchApi {
@@ -122,6 +126,7 @@ impl BatchApi {
             is_personal_queue: false,
             own_clock: OwnClock::default(),
             domain: None,
+            task_waits: Arc::default(),
         }
     }
 }

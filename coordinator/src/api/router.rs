@@ -76,6 +76,7 @@ impl RouteState {
         resource_usage::service(config);
         native::task_details::task_history::service(config);
         native::task_details::task_table::service(config);
+        native::task_details::task_waits::service(config);
         signals::service(config);
         native::task_details::python_calls::service(config);
         native::file_storage::folder_probe::service(config);

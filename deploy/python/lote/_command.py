@@ -70,6 +70,11 @@ class Command:
             output.seek(0)
             return json.load(output)
 
+    def report_wait(self, jobs: list[str]) -> None:
+        """Tells the cluster that the task in which this program runs waits for these jobs."""
+        with tempfile.TemporaryFile() as output:
+            self._run(["calls", "--output=json", jobs[0], "await", *jobs[1:]], output)
+
     def connect(self, job: str, task: int, attempt: int, stream: socket.socket) -> subprocess.Popen[bytes]:
         """Starts a command that writes the port of a task to `stream`, and then connects the two."""
         return self._start(["calls", job, "connect", str(task), str(attempt)], stream, stream, subprocess.DEVNULL)

@@ -16,9 +16,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ._call import Call
+from ._command import LoteError
 from ._job import TASKS_MAX, Job
 from ._link import THREAD_NAME, Link
-from ._waiting_jobs import WaitingJobs
+from ._messages import JOB_BLOCKED_BY_WAITER
 
 _GATHER_S = 0.05
 #: How long calls wait for the tasks of an earlier job that has not found room yet. They may soon be warm.
@@ -28,6 +29,9 @@ _PAUSE_WITH_LINKS_S = 0.1
 _PAUSE_MAX_S = 1.0
 #: Each look starts a process, so many quiet jobs share this rate.
 _LOOKS_PER_S = 10
+#: A program inside a task reports this often which jobs it waits for, and names this many at most.
+_WAIT_REPORT_S = 3
+_REPORTED_JOBS_MAX = 1_000
 
 
 @dataclass(eq=False)
@@ -46,10 +50,7 @@ class _Burst:
 class Driver:
     """Its thread runs only while there are open calls or warm tasks. No future is completed under its lock."""
 
-    def __init__(
-        self, make_job: Callable[[Driver, list[Call]], Job], max_workers: int | None, waiting_jobs: WaitingJobs
-    ) -> None:
-        self.waiting_jobs = waiting_jobs
+    def __init__(self, make_job: Callable[[Driver, list[Call]], Job], max_workers: int | None) -> None:
         #: The most tasks that all jobs together may run at once.
         self.max_workers = max_workers
         #: How often the program has reloaded a module. The tasks of earlier jobs may have the old code.
@@ -201,6 +202,7 @@ class Driver:
             self._changed.notify_all()
 
     def _run(self) -> None:
+        reports_wait_at = time.monotonic() + _WAIT_REPORT_S if "AZ_BATCH_TASK_ID" in os.environ else math.inf
         while (step := self._next_step()) is not None:
             job = (
                 step if isinstance(step, Job) else self._make_job(self, [call for call in step if _is_still_due(call)])
@@ -217,6 +219,25 @@ class Driver:
                 else:
                     del self._due[job]
                 self._changed.notify_all()
+
+            if time.monotonic() >= reports_wait_at:
+                reports_wait_at = time.monotonic() + _WAIT_REPORT_S
+                self._report_wait()
+
+    def _report_wait(self) -> None:
+        """Fails all calls if they need the resources that this program's task holds while it waits for them."""
+        jobs = list(self._due)
+        if not jobs:
+            return
+
+        try:
+            jobs[0].command.report_wait([job.id for job in jobs[:_REPORTED_JOBS_MAX]])
+        except (LoteError, OSError) as error:
+            # The jobs' own looks report any other fault.
+            if isinstance(error, LoteError) and error.code == JOB_BLOCKED_BY_WAITER:
+                for job in jobs:
+                    job.give_up(error)
+                    self.hasten(job)
 
     def _next_look(self, job: Job, began: float) -> float:
         """A job gets fewer looks the longer it is quiet, and the longer a look takes."""

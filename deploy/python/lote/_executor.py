@@ -22,7 +22,6 @@ from ._options import JobOptions, Option
 from ._packer import Packer, PackingHistory, Runner
 from ._pickles import Pickled
 from ._settings.gathering import Settings
-from ._waiting_jobs import WaitingJobs
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -61,7 +60,7 @@ class Executor(concurrent.futures.Executor):
         self._command = Command(data_dir)
         self._options = JobOptions(self._command, options)
         make_job = partial(Job, self._command, self._options, name)
-        self._driver = Driver(make_job, max_workers, WaitingJobs(self._command))
+        self._driver = Driver(make_job, max_workers)
         self._settings = Settings(initializer, tuple(initargs))
         #: Dask reads this to learn how many calls to keep open.
         self._max_workers = max_workers or DEFAULT_WIDTH

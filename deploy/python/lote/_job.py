@@ -81,19 +81,23 @@ class Job:
     def advance(self) -> bool:
         """Takes the next step, and returns whether another is needed."""
         try:
-            if self._stored:
+            if self._stored and (self.open or self.links):
                 self._look_patiently()
             elif self.open:
                 self._submit()
         except BaseException as error:  # noqa: BLE001, as no future may be left waiting
-            self._fail_all(error)
             # Even a submission that failed may have made the job.
-            with suppress(LoteError, OSError):
-                self.command.job("cancel", self.id)
+            self._fail_and_cancel(error)
 
         if not self.open and not self.links:
             self.files.remove()
         return bool(self.open or self.links)
+
+    def give_up(self, error: LoteError) -> None:
+        """Fails the job's calls, and those that have no job yet."""
+        for call in self.driver.take(self, None):
+            call.fail(error)
+        self._fail_and_cancel(error)
 
     def is_followed_by_links(self) -> bool:
         """Whether the end of each task on a node would end a connection."""
@@ -102,11 +106,10 @@ class Job:
     def wanted_width(self) -> int:
         return min(len(self.open), self.options.parallel_max)
 
-    def delays_others(self) -> bool:
-        """Whether a job or a call may be waiting for the room that a warm task of this job takes."""
+    def needs_new_task(self) -> bool:
+        """Whether a call of this executor that has to run alone may be waiting for the room of a warm task."""
         has_refused_tasks = not self.refused.isdisjoint(list(self.open))
-        needs_new_task = self.driver.has_calls_to_run_alone() or (has_refused_tasks and self.waiting > 0)
-        return needs_new_task or self.driver.waiting_jobs.has_other_than(self.id)
+        return self.driver.has_calls_to_run_alone() or (has_refused_tasks and self.waiting > 0)
 
     def is_outdated(self) -> bool:
         """Whether its tasks may have imported a module that the program has reloaded since."""
@@ -159,6 +162,11 @@ class Job:
         self.open.clear()
         self.links.clear()
 
+    def _fail_and_cancel(self, error: BaseException) -> None:
+        self._fail_all(error)
+        with suppress(LoteError, OSError):
+            self.command.job("cancel", self.id)
+
     def _submit(self) -> None:
         self.files.create()
         stored = self.files.store_calls([call.pickles for call in self.open.values()])
@@ -201,6 +209,10 @@ class Job:
         self.waiting = states["waiting"]
 
         self._follow_attempts({(found["task"], found["attempt"]): found["phase"] for found in states["attempts"]})
+        for found in states["attempts"]:
+            if link := self.links.get((found["task"], found["attempt"])):
+                link.demand.update(found.get("demand"))
+
         interrupted = [link for link in self.links.values() if link.task not in succeeded]
         for attempt, link in list(self.links.items()):
             if attempt not in self._attempts and (link.task in succeeded or not states["hasEnded"]):

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from ._call import Call
 from ._channel import SET_UP_MAX_S, SPARES_WANTED, Channel
 from ._command import LoteError
+from ._demand import Demand
 from ._files import RAISED_EXIT_CODE, Outcome
 from ._ranges import format_ranges, parse_ranges
 
@@ -30,9 +31,8 @@ THREAD_NAME = "lote.Executor"
 #: A task may take calls for this long, or for this multiple of its set-up, even if other jobs wait.
 _TURN_MIN_S = 9
 _TURN_SET_UPS = 10
-#: The executor cannot see the jobs of other accounts, so no task takes calls for longer. A link waits no longer for the
-#: task's own call either, because it holds one of the user's connections.
-_WARM_MAX_S = _TURN_SET_UPS * SET_UP_MAX_S
+#: A link waits no longer for the task's own call, because it holds one of the user's connections.
+_OWN_CALL_MAX_S = _TURN_SET_UPS * SET_UP_MAX_S
 #: A call of this length gains little from a warm task, and deserves its own log, limits and place in the queue.
 _LONG_CALL_S = 60
 #: An idle task waits for this long even if other jobs do.
@@ -66,6 +66,7 @@ class Link:
         self.has_run_later_calls = False
         #: How long later calls should wait for this task, instead of becoming a job.
         self.patience_s = 0.0
+        self.demand = Demand()
 
         self._job = job
         self._attempt = attempt
@@ -75,6 +76,8 @@ class Link:
         #: Whether the cluster knows that the task's own call has succeeded.
         self._is_declared = False
         self._started_at = self._set_up_s = self._call_s = 0.0
+        #: The longest time that the task has needed for one chunk of further calls.
+        self._longest_chunk_s = 0.0
         #: When the task stops taking calls if another job waits, and when it does so in any case.
         self._yields_at = self._retires_at = 0.0
         self._chunk_size = 1
@@ -135,7 +138,7 @@ class Link:
     def _greet(self) -> None:
         port = int(self._channel.read(len("65535\n")))
         self.is_connected = True
-        self._channel.stream.settimeout(_WARM_MAX_S)
+        self._channel.stream.settimeout(_OWN_CALL_MAX_S)
         self._channel.authenticate(self._job.files.key, port, is_task=False)
 
         self.is_in_snapshot, self._call_s, start_s = self._channel.receive()
@@ -150,16 +153,15 @@ class Link:
         now = time.monotonic()
         self._started_at = now - start_s
         self._set_up_s = min(start_s, SET_UP_MAX_S)
-        turn_s = max(_TURN_MIN_S, _TURN_SET_UPS * self._set_up_s)
-        self._yields_at = now + turn_s
+        self._yields_at = now + max(_TURN_MIN_S, _TURN_SET_UPS * self._set_up_s)
 
         if self._call_s >= _LONG_CALL_S and self._job.has_long_calls:
             self._retires_at = 0
-        elif self.is_in_snapshot or turn_s == _TURN_MIN_S:
-            # A snapshot's results arrive only when its task ends, and a quick set-up is cheap to repeat.
+        elif self.is_in_snapshot:
+            # A snapshot's results arrive only when its task ends.
             self._retires_at = self._yields_at
         else:
-            self._retires_at = now + _WARM_MAX_S
+            self._retires_at = math.inf
 
     def _takes_later_calls(self) -> bool:
         return self._job.options.shares_warm_tasks and not self.is_in_snapshot and not self._job.is_outdated()
@@ -174,7 +176,12 @@ class Link:
         now = time.monotonic()
         if not self.is_open or self._job.is_cancelling or now >= self._retires_at:
             return False
-        return now + self._call_s < self._yields_at or not self._job.delays_others()
+        if not self.demand.fits_into_gap(self._longest_chunk_s or self._call_s):
+            return False
+        return now + self._call_s < self._yields_at or not self._delays_others()
+
+    def _delays_others(self) -> bool:
+        return self.demand.is_awaited() or self._job.needs_new_task()
 
     def _serve(self) -> None:
         job = self._job
@@ -196,7 +203,7 @@ class Link:
     def _await_work(self, idle_s: float) -> bool:
         """Returns whether the task should stay."""
         job = self._job
-        if idle_s >= _IDLE_S and (idle_s >= self._set_up_s or job.waiting or job.delays_others()):
+        if idle_s >= _IDLE_S and (idle_s >= self._set_up_s or job.waiting or self._delays_others()):
             return False
         if not job.waiting:
             return self._takes_later_calls() and job.driver.await_calls(job, self, _IDLE_S)
@@ -252,6 +259,7 @@ class Link:
                 self._retires_at = 0
 
         self._channel.stream.settimeout(_SEND_TIMEOUT_S)
+        self._longest_chunk_s = max(self._longest_chunk_s, busy_s)
         if answered:
             self._call_s = busy_s / answered
         if answered and self._call_s >= _LONG_CALL_S:
@@ -351,6 +359,7 @@ class Link:
 
         self._is_declared = True
         self._job.waiting = loans["waiting"]
+        self.demand.update(loans.get("demand"))
         if loans["timeLimitMs"]:
             # A call that meets the task's limit has to run again, so the task leaves it most of the time.
             limit_s = loans["timeLimitMs"] / 1000

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 
+JOB_BLOCKED_BY_WAITER = "JobBlockedByWaiter"
 JOB_NOT_FOUND = "JobNotFound"
 RESULTS_NEED_PULL = "ResultsNeedPull"
 

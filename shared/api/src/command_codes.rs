@@ -36,6 +36,8 @@ command_codes! {
                   run."
     JobTimedOut "The job that the command waited for reached its time limit before all of its \
                  tasks had run."
+    JobBlockedByWaiter "The command ran in a task, and the job that it waited for needs the \
+                        resources that waiting tasks hold."
     MaxFailuresReached "The job that the command waited for reached its `--max-failures`."
     JobEnded "The job that the command waited for ended for another reason before all of its tasks \
               had run."

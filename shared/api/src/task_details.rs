@@ -6,4 +6,5 @@ pub mod resource_usage;
 pub mod running_tasks;
 pub mod task_history;
 pub mod task_table;
+pub mod task_waits;
 pub mod websocket_fragments;

@@ -30,6 +30,7 @@ pub use hosts::idle_gpus::{IdleQuestion, IdleReport, IdleSpan};
 pub use hosts::machine_boot::{
     BootReport, KernelBootId, MachineBoot, REBOOT_TIMEOUT_MS, RebootOrder,
 };
+pub use hosts::machine_cards::MachineCards;
 pub use hosts::machine_load::{MachineLoad, SpaceUsage};
 pub use hosts::member::{MemberName, MemberRole, TokenId};
 pub use hosts::remote::{AllocationId, InvalidRemote, REMOTES_MAX, RemoteChoice, RemoteName};

@@ -1,6 +1,7 @@
 //! Reads AMD's GPUs from the kernel's files.
 
-use super::{Card, GpuProbe, GpuReading, needed_groups, parse_field, read_in_subdirectories};
+use crate::kernel_files::{needed_groups, parse_field, read_in_subdirectories};
+use crate::{Card, GpuProbe, GpuReading};
 use lote_types::model::{FaultSubject, MachineFault};
 use rustix::fs::{Access, access};
 use std::fs;
@@ -41,7 +42,7 @@ pub(super) fn probe(root: &Path) -> GpuProbe {
 
     let has_real_card = cards.iter().any(|(card, _)| !card.is_built_in);
     let fault = if has_real_card { check_access(root).err() } else { None };
-    GpuProbe { cards, is_amd: true, model: None, fault }
+    GpuProbe { cards, is_amd: true, fault }
 }
 
 /// The files that a process opens to compute on the GPUs with these render nodes.

@@ -1,14 +1,13 @@
 //! Probes the machine's GPUs. The probe runs in a child process ([`reader_process`]).
 
 pub mod amd;
+mod kernel_files;
+mod makers;
 mod nvidia;
 pub mod reader_process;
 
-use lote_types::model::MachineFault;
-use rustix::fs::{Mode, stat};
+use lote_types::model::{GpuProblem, MachineFault};
 use serde::{Deserialize, Serialize};
-use std::fs;
-use std::path::{Path, PathBuf};
 
 /// The variable that lists the GPUs that a task has reserved.
 pub const GPUS: &str = "LOTE_GPUS";
@@ -22,8 +21,6 @@ pub struct GpuProbe {
     /// All GPUs, in the order of their numbers.
     pub cards: Vec<(Card, GpuReading)>,
     pub is_amd: bool,
-    /// The driver's name for the GPUs, if all are of one model.
-    pub model: Option<String>,
     /// After a fatal fault no GPU can be used, and `cards` may be incomplete.
     pub fault: Option<MachineFault>,
 }
@@ -33,6 +30,7 @@ pub struct GpuProbe {
 pub struct Card {
     pub index: u32,
     pub uuid: Option<String>,
+    pub model: Option<String>,
     /// The major and minor number of the GPU's device file.
     pub device: Option<(u32, u32)>,
     /// The Unix groups that a process needs to open the GPU.
@@ -50,57 +48,14 @@ pub struct Card {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuReading {
     pub is_lost: bool,
+    /// Why the GPU cannot compute, although the driver reaches it.
+    pub defect: Option<GpuProblem>,
     pub load_percent: Option<u32>,
     pub used_mib: Option<u64>,
     pub all_mib: Option<u64>,
     pub has_processes: bool,
+    /// Whether a process outside Lote computes on the GPU.
     pub has_foreign_process: bool,
-}
-
-/// Probes the GPUs of one maker, NVIDIA first. `configured_count` is how many GPUs the operator
-/// says there are.
-fn probe(configured_count: u32) -> GpuProbe {
-    let nvidia_probe = nvidia::probe(configured_count);
-    if !nvidia_probe.cards.is_empty() {
-        return nvidia_probe;
-    }
-
-    // Built-in graphics must not hide that the driver of the real cards fails.
-    let amd_probe = amd::probe(Path::new("/"));
-    let is_relevant =
-        |(card, _): &(Card, GpuReading)| !card.is_built_in || nvidia_probe.fault.is_none();
-    if amd_probe.cards.iter().any(is_relevant) { amd_probe } else { nvidia_probe }
-}
-
-/// Whether each maker's kernel module is loaded. This is cheap, and cannot hang.
-fn loaded_modules() -> [bool; 2] {
-    [nvidia::GPUS_DIR, amd::TOPOLOGY_NODES_DIR]
-        .map(|directory| Path::new("/").join(directory).exists())
-}
-
-/// The groups of those files that only their group may use. Root's group is left out, because it
-/// opens much else.
-fn needed_groups(files: &[impl AsRef<Path>]) -> Vec<u32> {
-    let group = |file| {
-        let metadata = stat(AsRef::<Path>::as_ref(file)).ok()?;
-        let mode = Mode::from_raw_mode(metadata.st_mode);
-        (mode.contains(Mode::WGRP) && !mode.contains(Mode::WOTH) && metadata.st_gid != 0)
-            .then_some(metadata.st_gid)
-    };
-    files.iter().filter_map(group).collect()
-}
-
-/// The file `name` of each subfolder, in the order of the subfolders' numbers.
-fn read_in_subdirectories(directory: &Path, name: &str) -> Vec<String> {
-    let mut subdirectories: Vec<PathBuf> =
-        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    subdirectories.sort_by_key(|path| (path.as_os_str().len(), path.clone()));
-    subdirectories
-        .iter()
-        .filter_map(|directory| fs::read_to_string(directory.join(name)).ok())
-        .collect()
-}
-
-fn parse_field(text: &str, name: &str) -> Option<u32> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+    /// The memory that processes outside Lote hold, for computing or for graphics.
+    pub foreign_mib: u64,
 }

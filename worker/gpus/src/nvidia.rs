@@ -1,13 +1,17 @@
 //! Reads NVIDIA's GPUs through NVML, which is loaded at run time. Without NVML the kernel's files
 //! name the GPUs, but not their state.
 
-use super::{Card, GpuProbe, GpuReading, needed_groups, parse_field, read_in_subdirectories};
+use crate::kernel_files::{needed_groups, parse_field, read_in_subdirectories};
+use crate::{Card, GpuProbe, GpuReading};
 use lote_keeper::belongs_to_task;
-use lote_types::model::{FaultSubject, MachineFault};
-use nvml_wrapper::Nvml;
+use lote_types::model::{FaultSubject, GpuProblem, MachineFault};
+use nvml_wrapper::enum_wrappers::device::{ComputeMode, EccCounter, MemoryError};
+use nvml_wrapper::enums::device::UsedGpuMemory;
 use nvml_wrapper::error::NvmlError;
+use nvml_wrapper::struct_wrappers::device::ProcessInfo;
+use nvml_wrapper::{Device, Nvml};
 use rustix::fs::{FileType, major, minor, stat};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -16,23 +20,61 @@ const MAJOR: u32 = 195;
 pub(super) const GPUS_DIR: &str = "/proc/driver/nvidia/gpus";
 const UVM_FILE: &str = "/dev/nvidia-uvm";
 
+/// A card that the kernel's module lists.
+#[derive(Debug, PartialEq, Eq)]
+struct ListedCard {
+    /// The number of its device file.
+    number: u32,
+    model: Option<String>,
+}
+
+impl ListedCard {
+    fn parse(index: u32, information: &str) -> ListedCard {
+        let model = information.lines().find_map(|line| line.strip_prefix("Model:"));
+        ListedCard {
+            number: parse_field(information, "Device Minor:").unwrap_or(index),
+            model: model.map(str::trim).filter(|model| *model != "Unknown").map(str::to_owned),
+        }
+    }
+}
+
+/// A process that has memory on a card.
+#[derive(Debug, Clone, Copy)]
+struct CardUser {
+    is_foreign: bool,
+    /// 0 if the driver does not tell.
+    used_mib: u64,
+}
+
+impl CardUser {
+    fn of(process: &ProcessInfo) -> CardUser {
+        let used_mib = match process.used_gpu_memory {
+            UsedGpuMemory::Used(bytes) => bytes >> 20,
+            UsedGpuMemory::Unavailable => 0,
+        };
+        CardUser { is_foreign: belongs_to_task(process.pid) == Some(false), used_mib }
+    }
+}
+
 pub(super) fn probe(configured_count: u32) -> GpuProbe {
     let info_files = read_in_subdirectories(Path::new(GPUS_DIR), "information");
+    let listed: Vec<ListedCard> =
+        (0..).zip(&info_files).map(|(index, text)| ListedCard::parse(index, text)).collect();
     let nvml_cards = Nvml::init().and_then(|nvml| {
-        Ok((0..nvml.device_count()?).map(|index| read_card(&nvml, index)).collect())
+        Ok((0..nvml.device_count()?).map(|index| read_card(&nvml, index, &listed)).collect())
     });
 
     let (cards, fault) = match nvml_cards {
         Ok(cards) => (cards, None),
         Err(error) => {
-            let numbers = (0..).zip(device_file_numbers(&info_files, configured_count));
+            let numbers = (0..).zip(device_file_numbers(&listed, configured_count));
             let cards = numbers.map(|(index, number)| {
-                (card_from_device_file(index, number), GpuReading::default())
+                (card_from_device_file(index, number, &listed), GpuReading::default())
             });
-            (cards.collect(), classify_error(&error, !info_files.is_empty()))
+            (cards.collect(), classify_error(&error, !listed.is_empty()))
         }
     };
-    GpuProbe { cards, is_amd: false, model: common_model(info_files.into_iter()), fault }
+    GpuProbe { cards, is_amd: false, fault }
 }
 
 /// Judges an error of NVML; `None` if the machine simply has no GPU of NVIDIA. `has_module`: the
@@ -80,38 +122,76 @@ fn has_card_on_bus() -> bool {
 }
 
 /// A figure that the GPU does not give stays unknown: many models lack some.
-fn read_card(nvml: &Nvml, index: u32) -> (Card, GpuReading) {
+fn read_card(nvml: &Nvml, index: u32, listed: &[ListedCard]) -> (Card, GpuReading) {
     let unknown = Card { index, ..Card::default() };
     // Whatever keeps NVML from a GPU keeps CUDA from it too.
     let Ok(gpu) = nvml.device_by_index(index) else {
         return (unknown, GpuReading { is_lost: true, ..GpuReading::default() });
     };
+
+    let from_files =
+        gpu.minor_number().map_or(unknown, |number| card_from_device_file(index, number, listed));
     let card = Card {
         uuid: gpu.uuid().ok(),
+        model: from_files.model.or_else(|| gpu.name().ok()),
         is_partitioned: gpu.mig_mode().is_ok_and(|mode| mode.current != 0),
         lacks_persistence: gpu.is_in_persistent_mode().is_ok_and(|is_on| !is_on),
-        ..gpu.minor_number().map_or(unknown, |number| card_from_device_file(index, number))
+        ..from_files
     };
-
-    let load = gpu.utilization_rates();
-    let memory = gpu.memory_info().ok();
-    let processes = gpu.running_compute_processes().unwrap_or_default();
-    let reading = GpuReading {
-        is_lost: matches!(load, Err(NvmlError::GpuLost | NvmlError::ResetRequired)),
-        load_percent: load.ok().map(|load| load.gpu),
-        used_mib: memory.as_ref().map(|memory| memory.used >> 20),
-        all_mib: memory.as_ref().map(|memory| memory.total >> 20),
-        has_processes: !processes.is_empty(),
-        has_foreign_process: processes
-            .iter()
-            .any(|process| belongs_to_task(process.pid) == Some(false)),
-    };
-    (card, reading)
+    (card, read_state(&gpu))
 }
 
-fn card_from_device_file(index: u32, number: u32) -> Card {
+fn read_state(gpu: &Device) -> GpuReading {
+    let load = gpu.utilization_rates();
+    let memory = gpu.memory_info().ok();
+    let used_mib = memory.as_ref().map(|memory| memory.used >> 20);
+
+    // A process that both computes and draws is in both lists.
+    let computing = gpu.running_compute_processes().unwrap_or_default();
+    let drawing = gpu.running_graphics_processes().unwrap_or_default();
+    let users: BTreeMap<u32, CardUser> = drawing
+        .iter()
+        .chain(&computing)
+        .map(|process| (process.pid, CardUser::of(process)))
+        .collect();
+    let has_foreign_process = computing.iter().any(|process| users[&process.pid].is_foreign);
+    let users: Vec<CardUser> = users.into_values().collect();
+
+    GpuReading {
+        is_lost: matches!(load, Err(NvmlError::GpuLost | NvmlError::ResetRequired)),
+        defect: find_defect(gpu),
+        load_percent: load.ok().map(|load| load.gpu),
+        used_mib,
+        all_mib: memory.map(|memory| memory.total >> 20),
+        has_processes: !computing.is_empty(),
+        has_foreign_process,
+        foreign_mib: foreign_mib(&users, used_mib.unwrap_or(0)),
+    }
+}
+
+fn find_defect(gpu: &Device) -> Option<GpuProblem> {
+    if gpu.compute_mode().is_ok_and(|mode| mode == ComputeMode::Prohibited) {
+        return Some(GpuProblem::Prohibited);
+    }
+
+    let errors = gpu.total_ecc_errors(MemoryError::Uncorrected, EccCounter::Volatile);
+    errors.is_ok_and(|count| count > 0).then_some(GpuProblem::MemoryErrors)
+}
+
+/// How much of a card's `used_mib` is held outside Lote.
+fn foreign_mib(users: &[CardUser], used_mib: u64) -> u64 {
+    // Some drivers do not tell the memory of single processes.
+    let are_unmeasured_and_foreign = users.iter().all(|user| user.is_foreign && user.used_mib == 0);
+    if !users.is_empty() && are_unmeasured_and_foreign {
+        return used_mib;
+    }
+    users.iter().filter(|user| user.is_foreign).map(|user| user.used_mib).sum()
+}
+
+fn card_from_device_file(index: u32, number: u32, listed: &[ListedCard]) -> Card {
     Card {
         index,
+        model: listed.iter().find(|card| card.number == number).and_then(|card| card.model.clone()),
         device: Some(device_numbers(number).unwrap_or((MAJOR, number))),
         groups: needed_groups(&[device_path(number).as_str(), "/dev/nvidiactl", UVM_FILE]),
         ..Card::default()
@@ -129,12 +209,9 @@ fn device_numbers(number: u32) -> Option<(u32, u32)> {
 }
 
 /// The numbers of the GPUs' device files.
-fn device_file_numbers(info_files: &[String], configured_count: u32) -> Vec<u32> {
+fn device_file_numbers(listed: &[ListedCard], configured_count: u32) -> Vec<u32> {
     let has_file = |number: &u32| device_numbers(*number).is_some();
-    let listed: Vec<u32> = (0..)
-        .zip(info_files)
-        .map(|(index, text)| parse_field(text, "Device Minor:").unwrap_or(index))
-        .collect();
+    let listed: Vec<u32> = listed.iter().map(|card| card.number).collect();
     if listed.is_empty() {
         return (0..configured_count).take_while(has_file).collect();
     }
@@ -168,30 +245,35 @@ pub fn load_cuda_module() -> Result<(), MachineFault> {
     Err(MachineFault::warning(FaultSubject::Gpus, &message))
 }
 
-fn common_model(info_files: impl Iterator<Item = String>) -> Option<String> {
-    let model = |text: String| {
-        text.lines().find_map(|line| Some(line.strip_prefix("Model:")?.trim().to_owned()))
-    };
-    let mut models: BTreeSet<String> =
-        info_files.filter_map(model).filter(|model| model != "Unknown").collect();
-    models.pop_first().filter(|_| models.is_empty())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn gpus_have_a_type_only_if_all_are_of_one_model() {
-        let of = |models: &[&str]| {
-            common_model(
-                models.iter().map(|model| format!("Model: \t\t {model}\nIRQ:   \t\t 140\n")),
-            )
-        };
-        assert_eq!(of(&["NVIDIA A100-SXM4-80GB"; 2]).as_deref(), Some("NVIDIA A100-SXM4-80GB"));
+    fn the_kernel_lists_the_model_and_the_device_file_of_each_card() {
         assert_eq!(
-            [of(&["Tesla T4", "Tesla V100"]), of(&["Unknown"]), of(&[])],
-            [None, None, None]
+            ListedCard::parse(0, "Model: \t\t Tesla T4\nIRQ:   \t\t 140\nDevice Minor: \t 3\n"),
+            ListedCard { number: 3, model: Some("Tesla T4".to_owned()) }
         );
+        assert_eq!(
+            ListedCard::parse(1, "Model: \t\t Unknown\n"),
+            ListedCard { number: 1, model: None }
+        );
+    }
+
+    #[test]
+    fn only_the_memory_of_processes_outside_lote_is_foreign() {
+        let foreign = |used_mib| CardUser { is_foreign: true, used_mib };
+        let task = |used_mib| CardUser { is_foreign: false, used_mib };
+        for (users, expected) in [
+            (vec![], 0),
+            (vec![task(900)], 0),
+            (vec![foreign(4), task(900)], 4),
+            (vec![foreign(400), foreign(500)], 900),
+            (vec![foreign(0)], 1_000),
+            (vec![foreign(0), task(0)], 0),
+        ] {
+            assert_eq!(foreign_mib(&users, 1_000), expected, "{users:?}");
+        }
     }
 }

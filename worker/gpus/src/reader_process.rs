@@ -4,7 +4,7 @@
 //! `nvidia-smi --gpu-reset`, and hangs or crashes with the driver. So the worker itself never loads
 //! that library.
 
-use crate::{GpuProbe, nvidia};
+use crate::{GpuProbe, makers, nvidia};
 use lote_types::model::{FaultSubject, MachineFault};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
@@ -36,7 +36,7 @@ pub fn serve() -> io::Result<()> {
         .transpose()
         .map_err(io::Error::other)?;
 
-    let mut probe = crate::probe(configured_count.unwrap_or(0));
+    let mut probe = makers::probe(configured_count.unwrap_or(0));
     let is_usable = !probe.is_amd && !probe.fault.as_ref().is_some_and(|fault| fault.is_fatal);
     if configured_count.is_some()
         && is_usable
@@ -57,7 +57,7 @@ pub fn read_gpus() -> GpuProbe {
 pub fn watch(configured_count: u32, mut on_probe: impl FnMut(GpuProbe) -> bool) {
     let mut reader = GpuReader { configured_count: Some(configured_count), stuck_child: None };
     loop {
-        let modules = crate::loaded_modules();
+        let modules = makers::loaded_modules();
         let started = Instant::now();
         let probe = reader.read();
 
@@ -71,7 +71,7 @@ pub fn watch(configured_count: u32, mut on_probe: impl FnMut(GpuProbe) -> bool) 
         }
 
         let next_probe = Instant::now() + pause;
-        while Instant::now() < next_probe && crate::loaded_modules() == modules {
+        while Instant::now() < next_probe && makers::loaded_modules() == modules {
             std::thread::sleep(PAUSE_MIN);
         }
     }

@@ -19,18 +19,21 @@ const CUDA: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR: &str = "ROCR_VISIBLE_DEVICES";
 const HIP: &str = "HIP_VISIBLE_DEVICES";
 const GPUS: &str = "LOTE_GPUS";
+const GPU_UUIDS: &str = "LOTE_GPU_UUIDS";
 const CORES: &str = "LOTE_CORES";
 const CORE_COUNT: &str = "LOTE_CORE_COUNT";
-const MACHINE_VARIABLES: [&str; 12] = [
+const MACHINE_VARIABLES: [&str; 14] = [
     HIP,
     PortRange::VARIABLE,
     CUDA,
     ROCR,
     GPUS,
+    GPU_UUIDS,
     CORES,
     CORE_COUNT,
     MARKER,
     "CUDA_DEVICE_ORDER",
+    "GPU_DEVICE_ORDINAL",
     "HOSTNAME",
     "LOTE_HOST",
     "LOTE_PROGRAM",
@@ -183,6 +186,11 @@ pub fn gpu_variables(indexes: Option<&[u32]>) -> Vec<(&'static str, String)> {
         (GPUS, select_from_variable(GPUS, indexes)),
         ("SLURM_STEP_GPUS", select_from_variable(GPUS, indexes)),
     ];
+    if variable(GPU_UUIDS).is_some() {
+        variables.push((GPU_UUIDS, select_from_variable(GPU_UUIDS, indexes)));
+    }
+
+    // The worker leaves AMD's variable only to tasks that have AMD's cards.
     if variable(ROCR).is_some() {
         // HIP applies the other two variables after AMD's variable has filtered the GPUs, so they
         // count from 0.

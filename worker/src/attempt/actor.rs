@@ -203,7 +203,9 @@ impl AttemptActor {
         // A task may clean up after earlier ones, by removing the directories beside its own.
         actor.preparation = preparation.filter(|_| actor.plan.directories.working().is_dir());
         actor.reserve_resources(|resources, holder, launch| {
-            Some(resources.reserve(holder, &launch.grant.resources))
+            let assignment = launch.spec.assignment.as_deref();
+            let gpu_type = assignment.and_then(|assignment| assignment.gpu_type.as_deref());
+            Some(resources.reserve(holder, &launch.grant.resources, gpu_type))
         });
         actor
     }

@@ -32,7 +32,7 @@ use lote_keeper::MARKER;
 use lote_keeper::protocol::wire::UnixCredentials;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME, Registry};
 pub(super) use options::has_host_network;
-use options::{HostTraits, confine, split_and_expand, take_options};
+use options::{HostTraits, confine, option_values, split_and_expand, take_options};
 pub use reserved_ports::ReservedPorts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -133,6 +133,8 @@ impl ContainerPaths<'_> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResourceLimits {
     pub memory_mib: u64,
+    /// The size of `/dev/shm`, unless the user's options set that up; `None` for the runtime's.
+    pub shared_memory_mib: Option<u64>,
     pub cores: Vec<u32>,
     /// The GPUs that the container may use; `None` leaves the choice to the user's container
     /// options.
@@ -163,6 +165,12 @@ impl ResourceLimits {
 
         let cores: Vec<String> = self.cores.iter().map(u32::to_string).collect();
         let memory = (self.memory_mib > 0).then(|| format!("--memory={}m", self.memory_mib));
+        let has_own_shared_memory =
+            !option_values(user_options, &["--shm-size", "--ipc"]).is_empty();
+        let shared_memory = match self.shared_memory_mib {
+            Some(mib) if !has_own_shared_memory => Some(format!("--shm-size={mib}m")),
+            _ => None,
+        };
         // Without this option the container inherits the cores of the process that starts it,
         // unless the runtime overrides them.
         let cores = (host.has_cores && !cores.is_empty())
@@ -170,6 +178,7 @@ impl ResourceLimits {
 
         Ok(memory
             .into_iter()
+            .chain(shared_memory)
             .chain(cores)
             .chain(groups)
             .chain(gpus.into_iter().flatten())

@@ -3,9 +3,9 @@
 
 use crate::context::HostContext;
 use crate::node_files::ServedNodes;
-use crate::users::{TaskUsers, ids};
+use crate::users::ids;
 use lote_keeper::protocol::wire::KeeperRequest;
-use lote_types::model::{FaultSubject, HostHealth, HostSurvey};
+use lote_types::model::{FaultSubject, HostSurvey};
 use lote_types::protocol::host::HostMessage;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,20 +13,6 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Unchanged reports are resent after this many checks, because a change of leader can lose them.
 const RESEND_AFTER_CHECKS: u32 = 60;
-
-pub fn current_condition(host: &HostContext, roots: &ServedNodes) -> HostHealth {
-    let gpus = host.machine.gpus();
-    let cgroups = host.keeper_features.groups;
-    // A task that runs as the worker has no control group.
-    let has_cgroups = host.task_users != TaskUsers::Worker;
-    HostHealth {
-        has_kernel_limits: has_cgroups && cgroups.has_controllers,
-        has_gpu_filter: has_cgroups && cgroups.filters_devices && gpus.can_be_filtered(),
-        has_old_keeper: host.keeper_features.is_old(),
-        usable_gpus: gpus.usable(),
-        gpu_troubles: gpus.problems(|node| roots.has(node)),
-    }
-}
 
 pub fn survey(host: &HostContext) -> HostSurvey {
     let mut faults: Vec<_> =
@@ -37,12 +23,12 @@ pub fn survey(host: &HostContext) -> HostSurvey {
     faults.extend(host.image_builder.progress_note());
     faults.extend(host.machine.gpus().persistence_fault());
 
-    let gpu_model = host.machine.gpus().model().map(str::to_owned);
+    let gpu_model = host.machine.gpus().models_label();
     HostSurvey { faults, gpu_model, step_ports: host.step_ports }
 }
 
 pub async fn report(host: Arc<HostContext>, roots: ServedNodes) {
-    let mut last_condition = current_condition(&host, &roots);
+    let mut last_condition = host.health(|node| roots.has(node));
     let mut last_survey = HostSurvey::default();
     for checks in (1..=RESEND_AFTER_CHECKS).cycle() {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -50,12 +36,6 @@ pub async fn report(host: Arc<HostContext>, roots: ServedNodes) {
             // The keepers of all releases answer a repeated greeting.
             host.send_to_keeper(KeeperRequest::Hello);
         }
-
-        let condition = current_condition(&host, &roots);
-        if condition != last_condition || checks == RESEND_AFTER_CHECKS {
-            host.outgoing.push(HostMessage::Condition(condition.clone()));
-        }
-        last_condition = condition;
 
         let survey = survey(&host);
         for fault in survey.faults.iter().filter(|fault| !last_survey.faults.contains(fault)) {
@@ -72,6 +52,13 @@ pub async fn report(host: Arc<HostContext>, roots: ServedNodes) {
             host.outgoing.push(HostMessage::Survey(survey.clone()));
         }
         last_survey = survey;
+
+        // The leader has to know the model of a card before it counts that card.
+        let condition = host.health(|node| roots.has(node));
+        if condition != last_condition || checks == RESEND_AFTER_CHECKS {
+            host.outgoing.push(HostMessage::Condition(condition.clone()));
+        }
+        last_condition = condition;
     }
 }
 

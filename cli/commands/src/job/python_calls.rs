@@ -6,6 +6,7 @@ use lote_api::routes;
 use lote_api::task_details::python_calls::LoanRequest;
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
+use lote_jobs::follow::endless_wait::report_wait;
 use lote_jobs::shell::forward;
 use lote_terminal::{Output, outln};
 use std::io::Write;
@@ -31,6 +32,11 @@ pub struct CallsArguments {
 enum CallsRequest {
     /// Print the states of the job's tasks as JSON.
     States,
+    /// Report that this task waits for the job, and fail if that wait would never end.
+    Await {
+        /// Ids of further jobs that the task waits for
+        others: Vec<String>,
+    },
     /// End the loans of a warm task, take new ones, and print its loans as JSON.
     Borrow {
         /// Id of the warm task
@@ -52,6 +58,9 @@ pub async fn main(CallsArguments { job, request, common }: &CallsArguments) -> a
     match request {
         CallsRequest::States => {
             outln!("{}", client.call(routes::CALL_STATES.at([job])).await?.json()?);
+        }
+        CallsRequest::Await { others } => {
+            report_wait(&client, std::iter::once(job).chain(others).cloned().collect()).await?;
         }
         CallsRequest::Borrow { task, request } => {
             let request: LoanRequest =

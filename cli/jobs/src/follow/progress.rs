@@ -1,6 +1,7 @@
 //! Waits for a job with a progress bar, and reports its outcome.
 
 use super::delays::DelayWatch;
+use super::endless_wait::{EndlessWaitWatch, cancel_if_endless};
 use super::pruning::Pruning;
 use super::task_events::TaskEventPoller;
 use super::time_left::Countdown;
@@ -161,7 +162,8 @@ impl EndedJob {
         tasks: u64,
     ) -> anyhow::Result<Option<EndedJob>> {
         // A stored job copies nothing back, so its earlier runs do not matter.
-        EndedJob::wait_for(client, job, &EndedRuns::default(), Some(tasks)).await
+        let waited = EndedJob::wait_for(client, job, &EndedRuns::default(), Some(tasks)).await;
+        cancel_if_endless(client, job, waited).await
     }
 
     /// Shows the job's progress, and pulls its results. Returns `None` after Ctrl-C.
@@ -343,6 +345,7 @@ async fn poll_until_complete(
     let mut pause = FIRST_POLL_INTERVAL / 2;
     let mut last_reason = String::new();
     let mut delay_watch = DelayWatch::default();
+    let mut endless_wait_watch = EndlessWaitWatch::default();
     let mut countdown = Countdown::default();
     let mut events = TaskEventPoller::new(client, job);
     loop {
@@ -417,6 +420,7 @@ async fn poll_until_complete(
             return Err(command_error(code, message));
         }
 
+        endless_wait_watch.poll(client, job).await.inspect_err(|_| bar.finish_and_clear())?;
         for delay in delay_watch.poll(client, job).await {
             bar.suspend(|| note!("{delay}"));
         }

@@ -4,6 +4,7 @@
 //! signatures are released.
 
 use super::delays::DelayWatch;
+use super::endless_wait::EndlessWaitWatch;
 use super::task_events::TaskEventPoller;
 use anyhow::{bail, ensure};
 use lote_api::errors::Code;
@@ -259,6 +260,7 @@ struct WaitReporter {
     since: Instant,
     last_reason: String,
     delay_watch: DelayWatch,
+    endless_wait_watch: EndlessWaitWatch,
 }
 
 impl Default for WaitReporter {
@@ -267,6 +269,7 @@ impl Default for WaitReporter {
             since: Instant::now(),
             last_reason: String::new(),
             delay_watch: DelayWatch::default(),
+            endless_wait_watch: EndlessWaitWatch::default(),
         }
     }
 }
@@ -280,6 +283,7 @@ impl WaitReporter {
         task: &str,
         current: &BatchTask,
     ) -> anyhow::Result<()> {
+        self.endless_wait_watch.poll(client, job).await?;
         for delay in self.delay_watch.poll(client, job).await {
             note!("{delay}");
         }

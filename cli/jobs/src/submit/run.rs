@@ -5,6 +5,7 @@ use super::stdin;
 use super::submitter::{self, Submitter};
 use super::{DirectiveUse, JobDescription, SubmitArguments, generate_id};
 use crate::follow;
+use crate::follow::endless_wait::cancel_if_endless;
 use crate::follow::task::{CLOSED_PIPE_EXIT_CODE, cancel_job, task_exit_code};
 use anyhow::{bail, ensure};
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
@@ -130,7 +131,7 @@ pub async fn run_attached(
                 );
                 return Ok(ControlFlow::Break(ExitCode::from(CLOSED_PIPE_EXIT_CODE)));
             }
-            Ok(ControlFlow::Continue(task?))
+            Ok(ControlFlow::Continue(cancel_if_endless(client, &id, task).await?))
         }
         code = interrupts.next() => {
             cancel_job(client, &id).await?;
@@ -160,7 +161,8 @@ pub async fn submit_and_await_start(
     let mut interrupts = Interrupts::listen()?;
     let started = async {
         submitter.create(client, job).await?;
-        await_start(client, job, &id).await
+        let started = await_start(client, job, &id).await;
+        cancel_if_endless(client, &id, started).await
     };
     tokio::select! {
         started = started => started?,

@@ -119,7 +119,8 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
         return Ok(0);
     }
 
-    let code = wait::wait_for_job(&client, number).await;
+    let waited = wait::wait_for_job(&client, &id, number).await;
+    let code = lote_jobs::follow::endless_wait::cancel_if_endless(&client, &id, waited).await?;
     lote_files::snapshot::pull::pull_and_report(&client, &id, true).await?;
     Ok(code)
 }

@@ -2,7 +2,7 @@
 
 use crate::state::members::worker_history::REPORTED_NAME_MAX;
 use crate::state::persistence::keys;
-use crate::state::{Action, Cluster};
+use crate::state::{Action, Cluster, ClusterVersion};
 use lote_types::format::printable;
 use lote_types::model::{
     AccountId, AttemptRef, BootReport, HookReport, HostHealth, HostKey, HostSurvey, MachineLoad,
@@ -157,6 +157,13 @@ fn slurm_jobs_among<Id: AsRef<str> + Clone>(
 }
 
 fn condition_action(cluster: &Cluster, host: HostKey, condition: HostHealth) -> Option<Action> {
+    // Every coordinator has to decode the command.
+    let condition = if cluster.version() < ClusterVersion::V20 {
+        condition.for_version_19()
+    } else {
+        condition
+    };
+
     let has_changed = cluster.host_condition(host) != Some(&condition);
     let should_record = has_changed && condition.is_bounded();
     should_record.then_some(Action::HostCondition { host, condition })

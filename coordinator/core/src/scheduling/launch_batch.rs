@@ -178,6 +178,7 @@ fn add_prepared_members(assignment: &mut Assignment, prepared: Assignment) {
         restarts: _,
         cause: _,
         gpus: _,
+        gpu_type: _,
         forbids_containers: _,
         has_shared_on_path: _,
         private_tmp: _,
@@ -324,6 +325,14 @@ fn job_assignment(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assig
         VisibleGpus::All
     };
 
+    // A type that the operator has named holds for all cards, whatever the driver calls them.
+    let is_named_by_driver =
+        cluster.host(node.host).is_some_and(|host| host.capacity.gpu_models().is_some());
+    let gpu_type = match &spec.request {
+        Some(request) if is_named_by_driver => request.gpu_type.clone(),
+        _ => None,
+    };
+
     let forbids_containers = owner.is_some() && !pool.has_container_configuration();
     Some(Assignment {
         job: job.0,
@@ -331,6 +340,7 @@ fn job_assignment(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assig
         private_tmp: pool.rules.private_tmp,
         reclaim_idle_s: pool.rules.reclaim_idle_s,
         gpus,
+        gpu_type,
         is_native,
         is_of_slurm: spec.slurm.is_some(),
         runs_once: spec.faults.runs_once,

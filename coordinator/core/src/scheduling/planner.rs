@@ -118,6 +118,8 @@ struct ResourcePlanner<'a> {
     cluster: &'a Cluster,
     local: Option<&'a LocalView<'a>>,
     purpose: PlanPurpose,
+    /// A job whose tasks are assumed to leave their machines whenever a reservation needs that.
+    yielding_job: Option<JobKey>,
     pools: Vec<ReadyPool<'a>>,
     order: QueueOrder<'a>,
     ready: ReadyTasks<'a>,
@@ -146,6 +148,7 @@ impl<'a> ResourcePlanner<'a> {
             cluster,
             local,
             purpose,
+            yielding_job: None,
             order: QueueOrder::new(now, cluster),
             ready: ReadyTasks::default(),
             machines: MachineTable::new(cluster, &pools, local, purpose),

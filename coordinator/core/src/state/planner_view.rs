@@ -13,7 +13,7 @@ use super::queue::SlotsAndNodes;
 use super::records::{NodeRecord, TaskPlace, TaskRecord};
 use super::remotes::WorkerEnd;
 use lote_types::model::{
-    AccountId, HostKey, JobKey, NodeKey, Ranks, Resources, TaskKey, Timestamp,
+    AccountId, HostKey, JobKey, MachineCards, NodeKey, Ranks, Resources, TaskKey, Timestamp,
 };
 use lote_types::spec::PoolSpec;
 
@@ -24,6 +24,7 @@ pub struct PlannedNode<'a> {
     /// Identifies the node's machine by the first host on that machine.
     pub machine: HostKey,
     pub has: Resources,
+    pub cards: MachineCards<'a>,
     /// The resources that tasks of all pools hold on the machine.
     pub taken: Resources,
     pub held_slots: u32,
@@ -82,12 +83,21 @@ impl WaitingTask<'_> {
     }
 
     /// The resources that must be free for the task to start beside `free_gpus` unused GPUs: its
-    /// claim, and the cores kept for these GPUs.
+    /// claim, the cores kept for these GPUs, and the GPUs that it skips.
     pub(crate) fn needs_free(&self, node: &PlannedNode, free_gpus: u32) -> Resources {
         let mut needs = self.claim(node);
         needs.cores =
             needs.cores.saturating_add(self.leaves_per_gpu(&needs).saturating_mul(free_gpus));
+
+        // An exclusive task claims all GPUs, but needs only those that it has asked for.
+        let gpus = needs.gpus.min(self.job.request().map_or(0, |request| request.resources.gpus));
+        let skipped = node.cards.skipped(node.has.gpus, gpus, self.gpu_type());
+        needs.gpus = needs.gpus.max(gpus.saturating_add(skipped));
         needs
+    }
+
+    pub(crate) fn gpu_type(&self) -> Option<&str> {
+        self.job.request()?.gpu_type.as_deref()
     }
 
     /// The cores that the task must leave for each free GPU if it holds `claim`.
@@ -343,12 +353,21 @@ impl Cluster {
         self.resource_accounting.hosts_of_machine(host).next().unwrap_or(host)
     }
 
+    pub(crate) fn cards_of(&self, host: HostKey) -> MachineCards<'_> {
+        let cards = self
+            .host(host)
+            .map(|record| MachineCards::of(&record.capacity, self.host_condition(host)));
+        cards.unwrap_or_default()
+    }
+
     fn planned_node<'a>(&'a self, node: &'a IndexedNode) -> PlannedNode<'a> {
         let host = node.record.host;
+        let has = self.resource_accounting.total_resources(host);
         PlannedNode {
             record: &node.record,
             machine: self.machine_key(host),
-            has: self.resource_accounting.total_resources(host),
+            has,
+            cards: if has.gpus > 0 { self.cards_of(host) } else { MachineCards::default() },
             taken: self.resource_accounting.taken_on(host, &TakenResources::default()),
             held_slots: node.load.slots(),
             is_empty: Cluster::is_node_empty(node),

@@ -65,6 +65,7 @@ use crate::task_details::resource_usage::{JobUse, MachineUse};
 use crate::task_details::running_tasks::{SignalRequest, SignalResponse};
 use crate::task_details::task_history::{JobHistory, TaskAttempt};
 use crate::task_details::task_table::TaskPage;
+use crate::task_details::task_waits::{WaitReport, WaitVerdict};
 use lote_types::model::files::result_stamp::Fingerprint;
 use lote_types::protocol::folder::Delivery;
 use lote_types::spec::{PoolRulesPatch, StartChange, StartConditions};
@@ -251,6 +252,8 @@ routes! {
     TASK_TERMINAL: Get "/lote/jobs/{job}/tasks/{task}/terminal", () => ByteStream, Repeatable;
     TASK_GUEST: Get "/lote/jobs/{job}/tasks/{task}/guest", () => ByteStream, Repeatable;
     TASK_PORT: Get "/lote/jobs/{job}/tasks/{task}/ports/{port}", () => ByteStream, Repeatable;
+    /// Each coordinator keeps its own reports, so a command sends this to all of them.
+    REPORT_WAIT: Post "/lote/jobs/{job}/tasks/{task}/waits", WaitReport => WaitVerdict, Repeatable;
     CALL_STATES: Get "/lote/jobs/{job}/calls", () => CallStates, Repeatable;
     CHANGE_LOANS: Post "/lote/jobs/{job}/tasks/{task}/loans", LoanRequest => Loans, Once;
     /// The port on which an attempt of a Python call listens; `null` until it does.

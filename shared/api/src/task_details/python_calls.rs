@@ -26,6 +26,19 @@ pub struct CallAttempt {
     pub task: u64,
     pub attempt: u32,
     pub phase: CallPhase,
+    #[serde(default)]
+    pub demand: Option<DemandOnTask>,
+}
+
+/// What the jobs of all accounts want of a task that may stay warm.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DemandOnTask {
+    /// Whether another job waits for something that the task holds, or its node is being emptied.
+    pub is_awaited: bool,
+    /// If the task has overtaken a job that reserves its machine, the time until that job could
+    /// start.
+    pub gap_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -68,4 +81,5 @@ pub struct Loans {
     /// Whether the attempt may take further calls.
     pub may_continue: bool,
     pub time_limit_ms: Option<u64>,
+    pub demand: Option<DemandOnTask>,
 }

@@ -4,6 +4,7 @@ pub(super) mod host_health;
 pub(super) mod host_survey;
 pub(super) mod idle_gpus;
 pub(super) mod machine_boot;
+pub(super) mod machine_cards;
 pub(super) mod machine_load;
 pub mod member;
 pub(super) mod remote;

@@ -11,7 +11,8 @@ use std::fmt;
 /// The host label that reports the machine's resources. It also shows that the host supports
 /// [`Grant`].
 pub const MACHINE_LABEL: &str = "lote.machine";
-/// The host label that reports the GPU model, as the driver names it.
+/// The host label that reports the models of the GPUs, as the driver names them; see
+/// [`MachineCards::label`](super::MachineCards::label).
 pub const GPU_MODEL_LABEL: &str = "lote.gpu";
 /// The host label that reports `--tasks-per-gpu`, if that is more than 1.
 const TASKS_PER_GPU_LABEL: &str = "lote.tasks-per-gpu";
@@ -226,10 +227,20 @@ impl HostCapacity {
 
     /// The type of the host's GPUs, if the operator or the driver names one.
     pub fn gpu_type(&self) -> Option<&str> {
-        let value = |label: &str| {
-            self.labels.iter().find(|(name, value)| name == label && !value.is_empty())
-        };
-        value(GPU_TYPE_LABEL).or_else(|| value(GPU_MODEL_LABEL)).map(|(_, value)| value.as_str())
+        self.filled_label(GPU_TYPE_LABEL).or_else(|| self.filled_label(GPU_MODEL_LABEL))
+    }
+
+    /// The driver's names for the host's GPUs, unless the operator has named one type for all.
+    pub fn gpu_models(&self) -> Option<&str> {
+        if self.filled_label(GPU_TYPE_LABEL).is_some() {
+            return None;
+        }
+        self.filled_label(GPU_MODEL_LABEL)
+    }
+
+    fn filled_label(&self, label: &str) -> Option<&str> {
+        let found = self.labels.iter().find(|(name, value)| name == label && !value.is_empty());
+        found.map(|(_, value)| value.as_str())
     }
 }
 

@@ -3,12 +3,14 @@
 use super::checks_before_start::CANNOT_RUN;
 use super::{AttemptActor, AttemptProgress, AttemptSubject};
 use crate::attempt::container::{GpuAccess, ResourceLimits};
-use crate::machine::{MachineResources, ReservationHolder, ResourceReservation, VISIBLE_GPUS};
+use crate::machine::{
+    MachineResources, OfferedGpus, ReservationHolder, ResourceReservation, VISIBLE_GPUS,
+};
 use crate::users::{TaskUsers, pool_group_id};
 use lote_gpus::GPU_UUIDS;
 use lote_keeper::process::ProcessSpec;
 use lote_types::model::{AttemptOutcome, InaccessibleResource, SetupFailure, VisibleGpus};
-use lote_types::protocol::host::{AttemptRole, TaskLaunch};
+use lote_types::protocol::host::{AttemptRole, HostMessage, TaskLaunch};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -79,8 +81,14 @@ impl AttemptActor {
     pub(super) fn outcome_without_gpus(&mut self) -> Option<AttemptOutcome> {
         let reservation = self.reservation.as_ref()?;
         if reservation.lacks_gpus {
-            // The leader assigned the task before it learnt that a GPU had failed.
-            let reason = "a GPU or the GPU driver has failed on the task's machine".to_owned();
+            // The leader assigned the task before it learnt that a GPU is withheld. It has to learn
+            // that first, or it would assign the task again until its restarts are used up.
+            let own_node = self.plan.node.grant.node;
+            self.host
+                .outgoing
+                .push(HostMessage::Condition(self.host.health(|node| node == own_node)));
+
+            let reason = "a GPU on the task's machine is no longer available".to_owned();
             return Some(AttemptOutcome::Lost { reason });
         }
         if !reservation.splits_gpu_shares {
@@ -172,6 +180,10 @@ impl AttemptActor {
             _ => None,
         };
 
+        for name in OfferedGpus::stale_variables(self.gpus()) {
+            variables.remove(*name);
+        }
+
         let gpu_variables =
             names.map(|names| gpus.variables(&names, is_renumbered)).unwrap_or_default();
         let core_variables = self.reservation.iter().flat_map(|reservation| reservation.settings());
@@ -192,6 +204,7 @@ impl AttemptActor {
 
     pub(super) fn container_limits(&self) -> ResourceLimits {
         let groups = self.gpu_groups();
+        let shared_memory_mib = self.shared_memory_mib();
         let gpus = self.host.machine.gpus();
         let restricts_gpus = self.visible_gpus() == VisibleGpus::Nothing || !self.gpus().is_empty();
         let has_own_group = self.host.task_users != TaskUsers::Worker
@@ -199,14 +212,27 @@ impl AttemptActor {
 
         ResourceLimits {
             memory_mib: self.memory_mib(),
+            shared_memory_mib,
             cores: self.cores(),
             gpus: restricts_gpus.then(|| GpuAccess {
-                names: self.gpus().to_vec(),
+                names: gpus.engine_names(self.gpus()),
                 are_found: gpus.are_found(self.gpus()),
                 amd_files: gpus.amd_files(self.gpus()),
                 groups,
             }),
             job_group: has_own_group.then(|| self.plan.job_group()),
+        }
+    }
+
+    /// A runtime's 64 MiB are too little for PyTorch's data loaders, or for NCCL. The containers of
+    /// Azure's programs keep them, as they do on Azure.
+    fn shared_memory_mib(&self) -> Option<u64> {
+        if !self.plan.subject.assignment()?.is_native {
+            return None;
+        }
+        match self.memory_mib() {
+            0 => Some(self.host.machine.has().memory_mib),
+            limit => Some(limit),
         }
     }
 

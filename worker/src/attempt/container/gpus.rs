@@ -8,7 +8,7 @@ const NVIDIA_DEVICES_VARIABLE: &str = "NVIDIA_VISIBLE_DEVICES";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GpuAccess {
-    /// The names of the task's GPUs on the host.
+    /// The names under which the runtime finds the task's GPUs.
     pub names: Vec<String>,
     /// Whether the worker detected these GPUs itself. If not, the vendor is unknown, and the
     /// container gets the GPUs only if the user's options ask for GPUs.

@@ -7,6 +7,7 @@ use crate::invocation::EarlyExit;
 use lote_api::job_status::job_filter::{JobQuery, TaskDetail};
 use lote_client::Client;
 use lote_jobs::follow::delays::DelayWatch;
+use lote_jobs::follow::endless_wait::EndlessWaitWatch;
 use lote_terminal::errln;
 use std::time::Duration;
 
@@ -16,14 +17,16 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// Waits for all tasks. Returns the highest exit code, or 1 for any other failure.
-pub async fn wait_for_job(client: &Client, number: u64) -> u8 {
+pub async fn wait_for_job(client: &Client, id: &str, number: u64) -> anyhow::Result<u8> {
     let mut schedule = PollSchedule::new();
     let mut delay_watch = DelayWatch::default();
+    let mut endless_wait_watch = EndlessWaitWatch::default();
     let mut pause = FIRST_POLL_INTERVAL;
     loop {
         tokio::time::sleep(pause).await;
+        endless_wait_watch.poll(client, id).await?;
         pause = match poll(client, number, &mut delay_watch).await {
-            Ok(PollAnswer::Ended { exit_code }) => return exit_code,
+            Ok(PollAnswer::Ended { exit_code }) => return Ok(exit_code),
             Ok(PollAnswer::Open(progress)) => schedule.next_pause(Some(progress)),
             // Keep polling after an error, because the cluster may be back soon.
             Err(_) => schedule.next_pause(None),

@@ -2,6 +2,7 @@
 //! which any coordinator can compute.
 
 use super::{PlanPurpose, ResourcePlanner, TaskReservation};
+use crate::state::planner_view::PlannedNode;
 use crate::state::query::WaitReason;
 use crate::state::{Cluster, JobRecord, TaskRecord};
 use lote_types::model::{AccountId, HostKey, JobKey, Resources, Timestamp};
@@ -24,6 +25,21 @@ impl Forecast {
         let planner = ResourcePlanner::new(now, cluster, None, PlanPurpose::Forecast).run();
         let starting = planner.plan.starts.iter().map(|start| start.job).collect();
         Forecast { reservations: planner.reservations.list, starting_jobs: starting }
+    }
+
+    /// The reservations of other jobs, with the starts that they would have if the tasks of `job`
+    /// were not in their way.
+    pub(crate) fn reservations_around(
+        cluster: &Cluster,
+        job: JobKey,
+        now: Timestamp,
+    ) -> Vec<TaskReservation> {
+        let mut planner = ResourcePlanner::new(now, cluster, None, PlanPurpose::Forecast);
+        planner.yielding_job = Some(job);
+
+        let mut reservations = planner.run().reservations.list;
+        reservations.retain(|reservation| reservation.job != job);
+        reservations
     }
 
     pub fn reservations(&self) -> &[TaskReservation] {
@@ -88,7 +104,7 @@ impl Forecast {
             {
                 WaitReason::Dispatching.to_string()
             }
-            (WaitReason::InLine, None) => explain_cores_kept_for_gpus(cluster, job)
+            (WaitReason::InLine, None) => explain_unusable_room(cluster, job)
                 .or_else(|| self.explain_reserved_resources(cluster, job))
                 .unwrap_or_else(|| reason.to_string()),
             (WaitReason::Dispatching, None)
@@ -96,14 +112,12 @@ impl Forecast {
             {
                 self.explain_reserved_resources(cluster, job).unwrap_or_else(|| reason.to_string())
             }
-            (WaitReason::InLine, Some(reservation)) => {
-                match explain_cores_kept_for_gpus(cluster, job) {
-                    Some(explanation) => {
-                        format!("{explanation}. {}", reservation.describe(cluster))
-                    }
-                    None => reservation.describe(cluster),
+            (WaitReason::InLine, Some(reservation)) => match explain_unusable_room(cluster, job) {
+                Some(explanation) => {
+                    format!("{explanation}. {}", reservation.describe(cluster))
                 }
-            }
+                None => reservation.describe(cluster),
+            },
             (
                 WaitReason::NoFreeSlots { .. }
                 | WaitReason::MachineBusy { .. }
@@ -229,6 +243,40 @@ impl TaskReservation {
             (_, None) => message,
         }
     }
+}
+
+/// Explains why the job's next task may not take free resources that would be enough for it.
+fn explain_unusable_room(cluster: &Cluster, job: JobKey) -> Option<String> {
+    explain_skipped_gpus(cluster, job).or_else(|| explain_cores_kept_for_gpus(cluster, job))
+}
+
+/// Explains the wait of a task that would fit if it did not skip some of a machine's cards.
+fn explain_skipped_gpus(cluster: &Cluster, job: JobKey) -> Option<String> {
+    let record = cluster.job(job)?;
+    let view = cluster.pool_ready(cluster.pool_by_id(record.account, &record.spec.pool)?.key)?;
+    let task = view.first_tasks(job).next()?.part(1);
+
+    let free = |node: &PlannedNode| node.has.minus(&node.taken);
+    let mut nodes: Vec<PlannedNode> = view.planned_nodes().collect();
+    nodes.retain(|node| !view.is_barred(job, node.record.key));
+    let fitting = nodes.iter().filter(|node| task.fits_in(node, &free(node)));
+    if fitting.count() >= task.machines.into() {
+        return None;
+    }
+
+    let skipping = nodes.iter().find(|node| {
+        task.claim(node).fit_in(&free(node)) && task.needs_free(node, 0).gpus > free(node).gpus
+    })?;
+    let is_mixed = skipping.cards.of_other_types(task.gpu_type()) > 0;
+    Some(match task.gpu_type() {
+        Some(wanted) if !nodes.iter().any(|node| view.suits(&task, node)) => {
+            format!("no machine of its pool has enough GPUs of type `{wanted}`")
+        }
+        Some(wanted) if is_mixed => {
+            format!("it waits until enough GPUs of type `{wanted}` are certain to be free")
+        }
+        _ => "it waits for a GPU that is less used outside Lote".to_owned(),
+    })
 }
 
 /// Explains the pool's rule, if the job's next task fits only into cores that are kept for free

@@ -320,6 +320,10 @@ impl<'a> ResourcePlanner<'a> {
         waiter: OrderEntry,
         claim: &Resources,
     ) -> (Timestamp, Certainty) {
+        if self.yielding_job == Some(holder.job) {
+            return (self.now, Certainty::Guaranteed);
+        }
+
         let idle_until = self.cluster.reclaimable_from(holder, waiter.job);
         if self.is_leaving(holder) || idle_until.is_some_and(|until| until <= self.now) {
             return (self.now, Certainty::Guaranteed);

@@ -6,8 +6,11 @@ mod giving_way;
 mod lab;
 mod lending;
 mod random;
+mod room_demand;
 mod slots;
 mod successors;
+mod task_waits;
+mod unequal_cards;
 
 use self::lab::*;
 use crate::state::testing::*;

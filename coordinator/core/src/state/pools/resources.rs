@@ -549,12 +549,12 @@ impl Cluster {
         if let Some(node) =
             node.filter(|node| request.is_exclusive && self.is_per_machine_pool(node.pool))
         {
-            // The task gets all cores and GPUs. Its memory is limited only if it asked for an
-            // amount.
-            resources = resources.at_least(&Resources {
-                memory_mib: 0,
-                ..self.resource_accounting.total_resources(node.host)
-            });
+            // The task gets all cores, and all GPUs of its type. Its memory is limited only if it
+            // asked for an amount.
+            let Resources { cores, gpus, .. } = self.resource_accounting.total_resources(node.host);
+            let other_gpus = self.cards_of(node.host).of_other_types(request.gpu_type.as_deref());
+            let gpus = gpus.saturating_sub(other_gpus);
+            resources = resources.at_least(&Resources { cores, memory_mib: 0, gpus });
         }
 
         let has_more_to_come = self.next_memory_limit(task, resources.memory_mib).is_some();

@@ -12,7 +12,7 @@ use lote_api::capacity::partitions::{Outage, Partition, PartitionHost, Partition
 use lote_api::routes;
 use lote_core::state::people::user_limits::{CORES, GPUS, MEMORY};
 use lote_core::state::{Cluster, HostRecord, HostState, NodeRecord};
-use lote_types::model::{HostKey, PoolKey, Timestamp};
+use lote_types::model::{GpuProblem, HostKey, PoolKey, Timestamp};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -122,7 +122,13 @@ async fn describe_partition(engine: &Engine, pool: PoolKey) -> Option<Partition>
 
 fn describe_host(cluster: &Cluster, key: HostKey, totals: &HostTotals) -> Option<PartitionHost> {
     let host = cluster.host(key)?;
-    let (capacity, free) = cluster.machine_of(key).unwrap_or_default();
+    let (mut capacity, free) = cluster.machine_of(key).unwrap_or_default();
+
+    // A card that is occupied outside Lote will come back, so `sbatch` has to accept jobs for it.
+    let health = cluster.host_condition(key);
+    let occupied = health.map_or(0, |health| health.count_gpus(GpuProblem::Occupied));
+    let shares = occupied.saturating_mul(host.capacity.tasks_per_gpu().unwrap_or(1));
+    capacity.gpus = capacity.gpus.saturating_add(shares);
 
     Some(PartitionHost {
         host: host.name.clone(),

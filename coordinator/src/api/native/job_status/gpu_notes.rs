@@ -3,13 +3,64 @@
 use crate::api::native::task_details::resource_usage::{EXAMINED_MAX, has_marked_task};
 use crate::engine::Engine;
 use crate::sled_store;
+use lote_core::state::query::WaitReason;
 use lote_core::state::{Cluster, JobRecord};
-use lote_types::model::{HostChoice, JobKey, Machine, SEES_NO_GPU_PROPERTY};
+use lote_types::model::{FaultSubject, HostChoice, JobKey, Machine, SEES_NO_GPU_PROPERTY};
+use std::collections::BTreeSet;
+
+/// Maximum number of withheld GPUs that the reason of a wait names.
+const WITHHELD_GPUS_MAX: usize = 3;
 
 /// Whether a task of the job started while other tasks held all GPUs of its machine, so that it
 /// could see none. Reads from disk.
 pub fn has_task_without_gpu(engine: &Engine, job: JobKey) -> Result<bool, sled_store::Error> {
     has_marked_task(engine, job, SEES_NO_GPU_PROPERTY, EXAMINED_MAX)
+}
+
+/// Says why the job's machines withhold GPUs, if it waits for some.
+pub(super) fn describe_withheld_gpus(
+    cluster: &Cluster,
+    job: &JobRecord,
+    reason: &WaitReason,
+) -> Vec<String> {
+    let lacks_room = matches!(
+        reason,
+        WaitReason::InLine
+            | WaitReason::MachineBusy { .. }
+            | WaitReason::MachineTooSmall { .. }
+            | WaitReason::MachinesBusy { .. }
+            | WaitReason::NoGpuType { .. }
+            | WaitReason::Ranks { .. }
+            | WaitReason::TooFewNodes { .. }
+    );
+    let needs_gpus = job.spec.request.as_ref().is_some_and(|request| request.resources.gpus > 0);
+    let Some(pool) = cluster.pool_by_id(job.account, &job.spec.pool) else { return Vec::new() };
+    if !lacks_room || !needs_gpus {
+        return Vec::new();
+    }
+
+    let choice: HostChoice = job.spec.others.get("hosts").unwrap_or_default();
+    let keys: BTreeSet<_> = cluster.nodes_of(pool.key, None).map(|node| node.host).collect();
+    let hosts = keys
+        .into_iter()
+        .filter(|host| cluster.is_place_of_job(*host, job.key))
+        .filter_map(|host| cluster.host(host))
+        .filter(|host| choice.admits(&host.name, &host.capacity));
+
+    let mut notes = Vec::new();
+    for host in hosts {
+        for fault in cluster.machine_faults(host.key) {
+            if fault.subject == FaultSubject::Gpus && fault.is_fatal {
+                notes.push(format!("on {}, {}", host.name, fault.message));
+            }
+        }
+        let health = cluster.host_condition(host.key);
+        for (gpu, problem) in health.iter().flat_map(|health| &health.gpu_troubles) {
+            notes.extend(problem.describe_withheld(gpu, &host.name));
+        }
+    }
+    notes.truncate(WITHHELD_GPUS_MAX);
+    notes
 }
 
 /// Warns if the only machines that have enough GPUs for the job offer them as shares, and refuse

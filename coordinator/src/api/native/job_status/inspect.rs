@@ -180,7 +180,7 @@ pub fn describe_wait(
     }
 }
 
-/// Like [`describe_wait`], and adds what the job's remotes are doing.
+/// Like [`describe_wait`], and adds which GPUs are withheld and what the job's remotes are doing.
 fn describe_job_wait(
     cluster: &Cluster,
     caller: &BatchCaller,
@@ -188,8 +188,9 @@ fn describe_job_wait(
     job: &JobRecord,
     reason: &WaitReason,
 ) -> String {
-    let text = describe_wait(cluster, caller, Some(job), reason);
-    remotes.extend_wait_reason(cluster, job, reason, text)
+    let mut clauses = vec![describe_wait(cluster, caller, Some(job), reason)];
+    clauses.extend(super::gpu_notes::describe_withheld_gpus(cluster, job, reason));
+    remotes.extend_wait_reason(cluster, job, reason, clauses.join("; "))
 }
 
 fn describe_task(

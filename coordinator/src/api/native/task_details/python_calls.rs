@@ -13,8 +13,9 @@ use lote_api::job_control::task_ranges::TaskRanges;
 use lote_api::job_status::job_overview::SilentMachine;
 use lote_api::routes;
 use lote_api::task_details::python_calls::{
-    CallAttempt, CallPhase, CallStates, LoanRequest, Loans,
+    CallAttempt, CallPhase, CallStates, DemandOnTask, LoanRequest, Loans,
 };
+use lote_core::scheduling::{OtherWaitingJobs, RoomDemand};
 use lote_core::state::tasks::warm_tasks::LoanChange;
 use lote_core::state::{Action, Cluster, RECORDS_MAX, TaskPlace, TaskRecord};
 use lote_types::model::{Attempt, AttemptRef, JobKey, TaskId, TaskKey, TaskResult, task_directory};
@@ -52,13 +53,16 @@ async fn get_states(
     let now = (api.clock)();
     Ok(api.engine.read(|cluster| {
         let on_nodes = cluster.tasks_on_nodes(key, TaskKey::default());
+        let mut others = cluster.job(key).map(|job| OtherWaitingJobs::beside(cluster, job, now));
+        let attempts =
+            on_nodes.filter_map(|task| describe_attempt(cluster, task, others.as_mut()?));
         let silent = silent_machine(cluster, key, api.lease_ms, now);
         CallStates {
             has_ended,
             has_snapshot,
             succeeded,
             failed,
-            attempts: on_nodes.filter_map(|task| describe_attempt(cluster, task)).collect(),
+            attempts: attempts.collect(),
             waiting: cluster.count_waiting_for_room(key),
             silent_machine: silent
                 .filter(SilentMachine::is_worth_a_note)
@@ -95,14 +99,23 @@ async fn read_ended_tasks(api: &BatchApi, job: JobKey) -> (TaskRanges, TaskRange
     (TaskRanges::from_iter(succeeded), TaskRanges::from_iter(failed))
 }
 
-fn describe_attempt(cluster: &Cluster, task: &TaskRecord) -> Option<CallAttempt> {
+fn describe_attempt(
+    cluster: &Cluster,
+    task: &TaskRecord,
+    others: &mut OtherWaitingJobs,
+) -> Option<CallAttempt> {
     let phase = match task.place {
         TaskPlace::Assigned { .. } if cluster.may_be_prefetched(task) => CallPhase::Prefetched,
         TaskPlace::Assigned { .. } | TaskPlace::Preparing { .. } => CallPhase::Starting,
         TaskPlace::Running { .. } | TaskPlace::Coordinating { .. } => CallPhase::Running,
         _ => CallPhase::Ending,
     };
-    Some(CallAttempt { task: number_of(task)?, attempt: task.attempt.0, phase })
+    let demand = Some(describe_demand(others.demand_on(task)));
+    Some(CallAttempt { task: number_of(task)?, attempt: task.attempt.0, phase, demand })
+}
+
+fn describe_demand(RoomDemand { is_awaited, gap_ms }: RoomDemand) -> DemandOnTask {
+    DemandOnTask { is_awaited, gap_ms }
 }
 
 /// Reads the port from the task's working directory. Azure's routes for files refuse that until the
@@ -160,11 +173,15 @@ async fn change_loans(
     }
 
     api.engine.linearize().await?;
+    let now = (api.clock)();
     Ok(api.engine.read(|cluster| Loans {
         borrowed: cluster.open_loans(borrower).filter_map(number_of).collect(),
         waiting: cluster.count_waiting_for_room(job),
         may_continue: cluster.is_warm(borrower) && cluster.may_borrow(borrower),
         time_limit_ms: task.record.time_limit_ms(),
+        demand: cluster.job(job).zip(cluster.task(borrower.task)).map(|(job, task)| {
+            describe_demand(OtherWaitingJobs::beside(cluster, job, now).demand_on(task))
+        }),
     }))
 }
 

@@ -306,9 +306,13 @@ pub(crate) fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<Strin
         }
 
         notes.extend(condition.gpu_troubles.iter().filter_map(|(gpu, trouble)| match trouble {
-            GpuProblem::Lost => is_operator.then(|| {
-                format!("GPU {gpu} of {name} has fallen off the bus, and is not assigned to tasks")
-            }),
+            GpuProblem::Lost
+            | GpuProblem::HalfOccupied
+            | GpuProblem::Occupied
+            | GpuProblem::Prohibited
+            | GpuProblem::MemoryErrors => {
+                is_operator.then(|| trouble.describe_withheld(gpu, name)).flatten()
+            }
             GpuProblem::Foreign => is_operator.then(|| {
                 format!(
                     "a process outside Lote is using GPU {gpu} of {name}, so tasks get that GPU \

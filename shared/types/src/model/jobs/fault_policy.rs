@@ -180,6 +180,9 @@ pub struct Assignment {
     pub cause: Option<RestartCause>,
     #[serde(skip_serializing_if = "is_default")]
     pub gpus: VisibleGpus,
+    /// The type that the driver's name of each of the task's cards must have.
+    #[serde(skip_serializing_if = "is_default")]
+    pub gpu_type: Option<String>,
     /// Whether the task is forbidden to run in a container. Set for a person's job in a pool that
     /// is not configured for containers.
     #[serde(skip_serializing_if = "is_default")]

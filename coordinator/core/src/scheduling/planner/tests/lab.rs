@@ -7,7 +7,7 @@ use crate::state::command::{FirstTasks, JobWithTasks, TaskAdd};
 use crate::state::invariants::InvariantChecker;
 use crate::state::pools::per_machine_pools::SLOTS_MAX;
 use crate::state::testing::*;
-use crate::state::{Action, StateEvent};
+use crate::state::{Action, StateEvent, TaskRecord};
 use lote_types::model::*;
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec};
@@ -288,7 +288,7 @@ impl Lab {
     }
 
     /// Finds a job in any account.
-    fn job_key(&self, id: &str) -> JobKey {
+    pub fn job_key(&self, id: &str) -> JobKey {
         let cluster = &self.w.cluster;
         let job =
             cluster.accounts().find_map(|(account, _)| cluster.job_by_id(account, &job_id(id)));
@@ -473,6 +473,11 @@ impl Lab {
         let job = self.job_key(job);
         let tasks = self.w.cluster.all_tasks().filter(|task| task.job == job);
         tasks.filter(|task| task.running_since().is_some()).count()
+    }
+
+    /// The job's tasks that are on nodes, in the order of their keys.
+    pub fn held_tasks(&self, job: &str) -> Vec<&TaskRecord> {
+        self.w.cluster.tasks_on_nodes(self.job_key(job), TaskKey::default()).collect()
     }
 
     fn names(&self, hosts: impl Iterator<Item = HostKey>) -> Vec<&str> {
