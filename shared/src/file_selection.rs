@@ -38,11 +38,6 @@ impl<'a> FileSelection<'a> {
         self.pattern.split(['*', '?', '[']).next().unwrap_or_default()
     }
 
-    /// The input that gives each task its file.
-    pub fn input(&self) -> String {
-        self.input_for("{}")
-    }
-
     /// The input for the file or folder that has this name.
     pub fn input_for(&self, name: &str) -> String {
         let suffix = if self.selects_folders { "/" } else { "" };

@@ -226,13 +226,15 @@ def test_two_users_change_only_their_own_jobs(people, visit):
     press(settled(hers, "/jobs/shared"), "Release")
     expect(his.locator(".log pre")).to_have_text("public\n")
 
-    his.get_by_role("link", name="Run again with changes").click()
-    his.wait_for_url("**/new/job?*")
-    create(his)
-    copy = job_of(his)
-    ben.waits_until(copy, "done")
-    assert ben.ok(f"logs {copy}") == "public\n"
-    assert "echo public" not in settled(hers, f"/jobs/{copy}").inner_text("main")
+    expect(his.locator("[data-no-copy]")).to_contain_text("only its owner and operators")
+    assert "echo public" not in settled(his, "/new/job?like=shared").content()
+
+    settled(hers, "/jobs/shared").get_by_role("link", name="Run again with changes").click()
+    hers.wait_for_url("**/new/job?*")
+    create(hers)
+    copy = job_of(hers)
+    anna.waits_until(copy, "done")
+    assert anna.ok(f"logs {copy}") == "public\n"
 
     his.locator("header summary").click()
     his.get_by_role("button", name="Sign out").click()

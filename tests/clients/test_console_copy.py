@@ -25,6 +25,7 @@ KEPT = [
     ["--cores 2", "--memory 64M", "--gpus a100:2", "--retry-memory x2", "--retries 3", "--needs seats", "--exclusive"],
     ["--pool other", "--priority 7", "--slots 2", "--time-limit 1h", "--array 1-3", "--max-parallel 2", "--cwd /usr"],
     ["--env A=b", "--app tool", "--input data", "--store out.txt", "--store-in results-of-copy"],
+    ["--host a,b", "--not-host c", "--label fast", "--signal B:USR1@90", "--time-limit 1h", "--shell 'echo shell'"],
 ]
 #: Options that the copy keeps in other words, which its command has.
 TRANSLATED = {
@@ -34,7 +35,7 @@ TRANSLATED = {
     "--colsep , --each lines.txt": "::: a b",
     "--env-file variables.txt": "--env FROM=file",
     "--export-all": "--env EXPORTED=yes",
-    "--shell 'echo shell'": "echo shell",
+    "--each lote:data/ --shell 'cat {} | cat'": "--shell 'cat {} | cat'",
     "--file lines.txt": "--input lote-files-",
     "--folder tool": "reuses the script or the files",
     "--here --bring never": "--cwd /",
@@ -47,12 +48,7 @@ NAMED = [
     "--notify true",
     "--table lines.txt --header",
     "--each-folder lote:data/",
-    "--each lote:data/ --shell 'cat {} | cat'",
-    "--host a",
-    "--not-host a",
-    "--label fast",
     "--image alpine",
-    "--signal USR1 --time-limit 1h",
     "--stdout out.txt",
     "--stderr out.txt",
     "--append --stdout out.txt",
@@ -124,7 +120,7 @@ def test_a_copy_keeps_or_names_each_option(cluster, visit):
         assert read_form(f"kept{number}", WARNING).strip() == ""
         page.goto(f"{page.base}/new/job?like=kept{number}")
         create(page)
-        # This command is made from the specs of the new job.
+        # This command is made from the description of the new job.
         command = read_form(job_of(page), COMMAND)
         assert [option for option in options if f" {option} " not in command] == [], command
 

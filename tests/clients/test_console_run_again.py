@@ -1,4 +1,4 @@
-"""In a real browser, "Run again" without changes gives the same tasks, for each kind of job that offers it."""
+"""In a real browser, "Run again" without changes gives the same tasks, or the job's page says why it is missing."""
 
 from __future__ import annotations
 
@@ -32,6 +32,8 @@ FORMS = {
 COMMANDS = {
     "words": "echo 'a  b' '' '$c'",
     "line": "--shell 'echo {} | cat' ::: a b",
+    "quoted": "--shell 'echo {} | cat' ::: 'a b' \"it's\"",
+    "line-with-appended-values": "--shell 'type -t' ::: cd",
     "array": "--array 1-3 --env A={} --shell 'echo $A {}'",
     "appended": "echo --wd 0.1 ::: 0.1",
     "each": "--each lines echo {.}",
@@ -42,12 +44,14 @@ COMMANDS = {
     "script": "--array 1-2",
     "folder": "--cwd /usr pwd",
 }
-#: The form cannot hold these, so they have no link.
+#: The form cannot hold these, so their pages give this reason instead of a link.
 NOT_OFFERED = {
-    "lists": "echo {2} {1} ::: a ::: b c",
-    "blanks": "echo ::: ' a' '' b",
-    "quoted-for-bash": "--shell 'echo {} | cat' ::: 'a b' \"it's\"",
-    "two-lines": "--env 'A=a\nB=c' env",
+    "lists": ("submit --id {job} echo {{2}} {{1}} ::: a ::: b c", "several values for each task"),
+    "blanks": ("submit --id {job} echo ::: ' a' '' b", "would not make the same tasks"),
+    "two-lines": ("submit --id {job} --env 'A=a\nB=c' env", "would not make the same tasks"),
+    "long-list": ("submit --id {job} --hold echo :::" + " a" * 1001, "too long to keep"),
+    "stdout": ("submit --id {job} --here --bring never --stdout log true", "--stdout"),
+    "stage": ("make {job} --store out 'touch out'", "repeat its `lote make` command"),
 }
 #: The console resumes a stored job under its id.
 STORED_FORMS = {
@@ -59,6 +63,7 @@ STORED_FORMS = {
 STORED_COMMANDS = {
     "each": "--each 'lote:texts/*.txt' --store {.}.out cp {} {.}.out",
     "line": "--store {}.out --shell 'shopt -o pipefail >{}.out' ::: a b",
+    "each-with-line": "--each 'lote:texts/*.txt' --store {.}.out --shell 'cat {} >{.}.out'",
 }
 CHOICES = {"numbers": "numbers", "lines": "lines", "from": "files"}
 
@@ -167,14 +172,50 @@ def test_a_stored_job_of_the_command(page, lote, kind):
     assert_same_resume(page, lote, job)
 
 
-def test_a_job_of_an_azure_program(farm, page, lote):
+def assert_no_link(page, job: str, reason: str) -> None:
+    expect(settled(page, f"/jobs/{job}").locator("[data-no-copy]")).to_contain_text(reason)
+    expect(page.get_by_role("link", name="Run again with changes")).to_have_count(0)
+
+
+def test_a_job_without_a_description_has_no_link(farm, page):
     farm.sdk.create_job(farm.sdk.job("azure", "farm"))
-    farm.sdk.create_task("azure", farm.sdk.task("1", "/bin/sh -c 'echo a | cat'"))
-    assert_same_copy(page, lote, "azure")
+    farm.sdk.create_task("azure", farm.sdk.task("1", "true"))
+    assert_no_link(page, "azure", "it has kept no description")
 
 
 @pytest.mark.parametrize("kind", NOT_OFFERED)
 def test_a_job_that_the_form_would_change_has_no_link(page, lote, kind):
-    lote(f"submit --id other-{kind} {NOT_OFFERED[kind]}")
-    expect(settled(page, f"/jobs/other-{kind}").get_by_role("button", name="Delete …")).to_be_visible()
-    expect(page.get_by_role("link", name="Run again with changes")).to_have_count(0)
+    line, reason = NOT_OFFERED[kind]
+    lote(line.format(job=f"other-{kind}"))
+    assert_no_link(page, f"other-{kind}", reason)
+
+
+def test_a_copy_has_what_a_retry_and_job_set_have_changed(page, lote):
+    lote("submit --id changed --hold --memory 50M --retries 2 true")
+    lote("job set changed --priority 5")
+    lote("job release changed")
+    lote("wait changed")
+    lote("retry changed --tasks 1 --memory 500M --time-limit 1h --wait")
+
+    settled(page, "/new/job?like=changed")
+    fields = {"memory": "500M", "time_limit": "1h", "priority": "5", "retries": "2"}
+    assert {name: page.locator(f'form.fields [name="{name}"]').input_value() for name in fields} == fields
+
+
+def test_a_command_replaces_the_script_of_a_copy(page, lote):
+    lote("submit --id scripted", "echo old script")
+    settled(page, "/new/job?like=scripted").get_by_label("Command").fill("echo something else")
+    create(page)
+    copy = job_of(page)
+    lote(f"wait {copy}")
+    assert lote(f"logs {copy}") == "something else\n"
+
+
+def test_the_copy_of_a_line_takes_a_value_with_a_blank(page, lote):
+    lote("submit --id plain-values --shell 'echo {} | cat' ::: a")
+    assert settled(page, "/new/job?like=plain-values").get_by_label("Command").input_value() == "echo {} | cat"
+    page.get_by_label("Lines").fill("b  c")
+    create(page)
+    copy = job_of(page)
+    lote(f"wait {copy}")
+    assert lote(f"logs {copy}") == "b  c\n"

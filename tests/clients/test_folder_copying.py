@@ -112,6 +112,9 @@ def test_a_job_that_names_ignored_files_is_refused(project):
         said = project(f"! lote submit -n --hold {place} --shell 'cat data/c {{}} >data/b' ::: version data/a")
         assert "names data/a, data/c, which .loteignore leaves out" in said, said
 
+    said = project("lote submit -n --hold sort version --output data/b")
+    assert "warning: the tasks cannot read data/b" in said, said
+
 
 def test_keys_and_ignored_files_stay_behind_unless_they_are_named(project):
     project("mkdir -p data/.ssh data/__pycache__; touch data/.ssh/id data/__pycache__/a data/a .env .netrc")

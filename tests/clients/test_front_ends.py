@@ -26,7 +26,7 @@ KINDS = {
     "lines": PER_VALUE | {"many": "lines", "lines": "2\n1"},
     "files": EACH_FILE,
 }
-#: The form runs this line with `/bin/sh`, which is a local program for the command.
+#: The shell of this line is a local program for the command. Up to version 19, the form ran it with `/bin/sh`.
 WITH_LOCAL_CODE = EACH_FILE | {"command": "cat {} > {}.out"}
 
 

@@ -6,6 +6,7 @@ pub mod cat;
 pub mod clean;
 pub(crate) mod history;
 pub mod list;
+mod pull;
 pub mod python_calls;
 pub mod retention;
 pub mod retry;
@@ -24,7 +25,6 @@ use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{latest_runs, reference};
 use lote_client::{Client, encode_segment};
 use lote_files::sent_files::collect;
-use lote_files::snapshot::pull;
 use lote_jobs::follow::failures;
 use lote_jobs::submit::{self, SubmitArguments};
 use lote_stages::stored::StoredJobs;
@@ -154,7 +154,7 @@ pub fn main(command: JobCommand) -> anyhow::Result<ExitCode> {
             }
             JobCommand::Tasks(tasks) => tasks::main(&tasks).await?,
             JobCommand::Failures { job, common } => failures::show(&common, &job).await?,
-            JobCommand::Pull(pull) => pull::main(&pull).await?,
+            JobCommand::Pull(pull) => pull::main(pull).await?,
             JobCommand::Signal(signal) => signal::main(&signal).await?,
             JobCommand::Cat(cat) => cat::main(&cat).await?,
             JobCommand::Retry(retry) => return retry::main(&retry).await,

@@ -40,19 +40,16 @@ const CONTAINERS_SEARCHED_MAX: usize = 20;
 const RESOURCE_FILE_MODE: u32 = 0o770;
 const CONCURRENT_UPLOADS_MAX: usize = 8;
 
-#[derive(Debug, Clone, Default, clap::Args)]
-pub struct FileOptions {
-    /// Copy these files or folders into each task's working directory, under the same names.
-    /// Inside a folder, `.git`, `__pycache__` and keys such as `.ssh` are left out
-    #[arg(long = "file", value_name = "PATH", num_args = 1..)]
+/// The local files that a user has named for a job.
+#[derive(Debug, Clone, Default)]
+pub struct FilesToSend {
+    /// These files and folders keep their names in each task's working directory.
     pub files: Vec<PathBuf>,
-    /// Copy the contents of this folder into each task's working directory, except `.git`, keys
-    /// such as `.ssh`, and what `.loteignore` names
-    #[arg(long, value_name = "FOLDER")]
+    /// The contents of this folder go straight into that directory.
     pub folder: Option<PathBuf>,
 }
 
-impl FileOptions {
+impl FilesToSend {
     pub fn has_folder(&self) -> bool {
         self.folder.is_some()
     }
@@ -95,7 +92,7 @@ fn can_be_listed(name: &str) -> bool {
 }
 
 impl FileSet {
-    pub fn from_options(options: &FileOptions) -> anyhow::Result<FileSet> {
+    pub fn from_options(options: &FilesToSend) -> anyhow::Result<FileSet> {
         let mut files = FileSet::default();
         if let Some(folder) = &options.folder {
             ensure!(folder.is_dir(), "--folder {} is not a folder", folder.display());
@@ -545,11 +542,11 @@ mod tests {
             std::os::unix::fs::symlink(target, folder.path().join("scene").join(link)).unwrap();
         }
         std::fs::create_dir_all(folder.path().join("results/deep")).unwrap();
-        let names = |carried: FileOptions| {
+        let names = |carried: FilesToSend| {
             FileSet::from_options(&carried).unwrap().by_name.into_keys().collect::<Vec<_>>()
         };
         let whole =
-            FileOptions { folder: Some(folder.path().to_owned()), ..FileOptions::default() };
+            FilesToSend { folder: Some(folder.path().to_owned()), ..FilesToSend::default() };
         let all = [
             "results/deep/",
             "scene/a.txt",
@@ -559,12 +556,12 @@ mod tests {
             "tool",
         ];
         assert_eq!(names(whole), all);
-        let from_elsewhere = FileOptions {
+        let from_elsewhere = FilesToSend {
             folder: None,
             files: vec![folder.path().join("scene/deep"), folder.path().join("tool")],
         };
         assert_eq!(names(from_elsewhere), ["deep/b c", "tool"]);
-        let missing = FileOptions { files: vec!["not/there".into()], ..FileOptions::default() };
+        let missing = FilesToSend { files: vec!["not/there".into()], ..FilesToSend::default() };
         assert!(FileSet::from_options(&missing).unwrap_err().to_string().contains("not/there"));
     }
 
@@ -577,11 +574,11 @@ mod tests {
             let file = File::create(folder.path().join(name)).unwrap();
             file.set_permissions(std::fs::Permissions::from_mode(mode)).unwrap();
         };
-        let may_share = |options: &FileOptions, sends_tree| {
+        let may_share = |options: &FilesToSend, sends_tree| {
             FileSet::from_options(options).unwrap().check_sharing(sends_tree).is_ok()
         };
-        let contents = FileOptions { files: Vec::new(), folder: Some(folder.path().to_owned()) };
-        let named = |path: PathBuf| FileOptions { files: vec![path], folder: None };
+        let contents = FilesToSend { files: Vec::new(), folder: Some(folder.path().to_owned()) };
+        let named = |path: PathBuf| FilesToSend { files: vec![path], folder: None };
 
         write(".env", 0o600);
         assert!(may_share(&contents, false));
@@ -606,7 +603,7 @@ mod tests {
         write("cluster/deep/account.json", account);
         write("cluster/deep/state.snapshot", "");
         write("customers/account.json", r#"{"name": "Ann"}"#);
-        let options = FileOptions { files: Vec::new(), folder: Some(folder.path().to_owned()) };
+        let options = FilesToSend { files: Vec::new(), folder: Some(folder.path().to_owned()) };
         let files = || FileSet::from_options(&options);
         let names = || files().unwrap().by_name.into_keys().collect::<Vec<_>>();
         assert_eq!(names(), ["a.txt", "cluster/", "customers/account.json"]);

@@ -24,8 +24,9 @@ pub mod upload;
 mod upload_report;
 mod warnings;
 
+pub use placement::SnapshotPolicy;
+
 use anyhow::{Context, anyhow, bail, ensure};
-use clap::ValueEnum;
 use lote_api::file_storage::submitter_folder::{FolderProbeResults, HostProbeResult};
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_client::Client;
@@ -37,8 +38,7 @@ use lote_terminal::{Output, note};
 use lote_types::protocol::folder::FolderVisibility;
 use lote_types::spec::folder_snapshot::{SNAPSHOT_VARIABLE, SameFolder, Snapshot};
 use placement::{
-    FolderPlacement, JobRequirements, SnapshotPolicy, choose_without_snapshot, has_folder,
-    is_silent, lacks_folder,
+    FolderPlacement, JobRequirements, choose_without_snapshot, has_folder, is_silent, lacks_folder,
 };
 use std::fs;
 use std::io;
@@ -48,25 +48,17 @@ use take_snapshot::SnapshotListing;
 
 const LISTED_NAMES_MAX: usize = 3;
 
-#[derive(Debug, Clone, Default, clap::Args)]
-pub struct SnapshotArguments {
-    /// When to send a copy (snapshot) of the current folder; can also be set with LOTE_BRING
-    /// [default: auto, which sends one if the machines do not have the folder]
-    #[arg(long, value_name = "WHEN")]
-    bring: Option<SnapshotPolicy>,
-    /// Send a copy (snapshot) of this folder and its Python environments. In a job with `lote:`
-    /// paths, `--with .` runs the tasks in your project, and --resume compares its files. Other
-    /// jobs save the files that they write there in the folder lote-conflicts, and also read
-    /// LOTE_WITH, with `:` between folders
-    #[arg(long, value_name = "FOLDER")]
-    with: Vec<PathBuf>,
-    /// While a task runs in a copy (snapshot) of your folder, copy the matching files back every
-    /// minute, e.g. `runs/` or '*.ckpt'. Can also be set with LOTE_SYNC, with `:` between patterns
-    #[arg(long, value_name = "PATTERN")]
-    sync: Vec<String>,
+/// What a user has said about the snapshot of a job. Variables such as `LOTE_BRING` complete it.
+#[derive(Debug, Clone, Default)]
+pub struct SnapshotRequest {
+    pub bring: Option<SnapshotPolicy>,
+    /// Further folders to send.
+    pub with: Vec<PathBuf>,
+    /// The patterns of the files that are copied back while a task runs.
+    pub sync: Vec<String>,
 }
 
-impl SnapshotArguments {
+impl SnapshotRequest {
     pub fn is_any_given(&self) -> bool {
         self.bring.is_some() || !self.with.is_empty() || !self.sync.is_empty()
     }
@@ -87,9 +79,9 @@ impl SnapshotArguments {
 
     fn policy(&self) -> anyhow::Result<SnapshotPolicy> {
         match (self.bring, std::env::var("LOTE_BRING").ok().filter(|value| !value.is_empty())) {
-            (None, Some(value)) => SnapshotPolicy::from_str(&value, true).map_err(|_| {
-                anyhow!("LOTE_BRING={value}: the value must be auto, always or never")
-            }),
+            (None, Some(value)) => {
+                value.parse().map_err(|reason| anyhow!("LOTE_BRING={value}: {reason}"))
+            }
             (given, _) => Ok(given.unwrap_or_default()),
         }
     }
@@ -199,7 +191,7 @@ fn first_program(submission: &Submission) -> Option<&str> {
 /// worker confirms who sends the request.
 pub async fn choose_placement(
     client: &Client,
-    options: &SnapshotArguments,
+    options: &SnapshotRequest,
     person: Option<&VouchedSubmitter>,
     submission: &mut Submission,
 ) -> anyhow::Result<()> {
@@ -327,7 +319,7 @@ fn is_unreadable(error: &anyhow::Error) -> bool {
 /// Takes the snapshot of a job that names remotes, whichever machines have the folder.
 async fn send_for_remotes(
     client: &Client,
-    options: &SnapshotArguments,
+    options: &SnapshotRequest,
     person: Option<&VouchedSubmitter>,
     folder: &str,
     sync_patterns: Vec<String>,
@@ -491,7 +483,7 @@ fn check_mounts(probe: &FolderProbeResults, alternative: &str) -> anyhow::Result
 /// Lists the files of the snapshot, or fails with the reason why they cannot be sent.
 fn list_snapshot(
     folder: &str,
-    options: &SnapshotArguments,
+    options: &SnapshotRequest,
     probe: &FolderProbeResults,
     submission: &Submission,
 ) -> anyhow::Result<SnapshotListing> {

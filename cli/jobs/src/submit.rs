@@ -4,22 +4,22 @@
 //! A submission passes through these modules in this order, and none of them uses a later one:
 //!
 //! 1. [`options`] reads the command line, with [`lists`] and [`stdin`].
-//! 2. [`description`] turns the options into a [`JobDescription`].
+//! 2. [`local_job`] turns the options into a [`LocalJob`].
 //! 3. [`sources`] completes that from standard input and `#SBATCH` lines, after some [`checks`].
-//! 4. [`expansion`] makes its tasks.
+//! 4. [`expansion`] reads its lists, describes its tasks as plain data, and has them made.
 //! 5. [`placement`] finds their pool and user. For a stored job, [`local_digest`] comes before.
-//! 6. [`prepare`] fills the submission, and uploads its files.
+//! 6. [`prepare`] completes the description, has its submission made, and uploads its files.
 //! 7. [`submitter`] adds what [`resume`] has found, and has [`send`] post the result.
 //!
 //! This module, [`run`], [`shell`] and [`schedule`] are the commands that take these steps.
 
 pub mod awaited_jobs;
 pub mod checks;
-pub mod description;
 pub mod dry_run;
 pub mod expansion;
 pub mod lists;
 pub mod local_digest;
+pub mod local_job;
 pub mod notify;
 pub mod options;
 pub mod own_code;
@@ -38,8 +38,8 @@ pub use self::options::availability::SubmittingCommand;
 use self::options::{output, remote_option, start_conditions, store_option};
 pub use self::resume::{ProgramRecord, warn_about_newer_script};
 use self::submitter::{CreatedJob, Submitter};
-pub use description::JobDescription;
-use description::TaskTemplate;
+pub use local_job::LocalJob;
+use local_job::TaskTemplate;
 
 use crate::follow;
 use anyhow::ensure;
@@ -49,8 +49,7 @@ use lote_api::file_storage::applications::parse_reference;
 use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::labels;
 use lote_client::reporting::hints;
-use lote_files::sent_files::{FileOptions, collect, origin_record};
-use lote_files::snapshot;
+use lote_files::sent_files::{collect, origin_record};
 use lote_files::snapshot::pull::EndedRuns;
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
@@ -58,6 +57,7 @@ use lote_terminal::say;
 use lote_types::model::{JobLabel, PackageReference};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
+use options::file_options::{FileArguments, SnapshotArguments};
 use options::list_options::ListArguments;
 use options::observe_options::ObserveArguments;
 use options::place_options::PlaceArguments;
@@ -191,9 +191,9 @@ pub struct SubmitArguments {
     #[command(flatten)]
     place: PlaceArguments,
     #[command(flatten)]
-    snapshot: snapshot::SnapshotArguments,
+    snapshot: SnapshotArguments,
     #[command(flatten)]
-    pub files: FileOptions,
+    files: FileArguments,
     /// Give each task a local or stored file or folder, e.g. `./ref.fa`, './reads/{sample}.fq' or
     /// `lote:genome/`; can be repeated. `ref=lote:genome/` places the files in the folder `ref`. In
     /// a job without any `./` or `lote:` path, a final `*` matches the rest of a name
@@ -238,7 +238,7 @@ pub async fn submit(
     );
 
     arguments.take_piped_input()?;
-    let mut job = arguments.into_description()?;
+    let mut job = arguments.into_local_job()?;
     job.read_sources(DirectiveUse::Follow)?;
     let submitter = submitter::choose(&job, stored);
     if job.settings.dry_run {

@@ -12,10 +12,10 @@ use anyhow::{bail, ensure};
 use clap::builder::Resettable;
 use clap::{Arg, Args, Command};
 use lote_client::async_runtime::block_on;
-use lote_jobs::submit::description::{StageSettings, is_local_path};
 use lote_jobs::submit::expansion::stored_spec::check_stage_size;
 use lote_jobs::submit::lists;
-use lote_jobs::submit::{DirectiveUse, JobDescription, SubmitArguments, SubmittingCommand};
+use lote_jobs::submit::local_job::{StageSettings, is_local_path};
+use lote_jobs::submit::{DirectiveUse, LocalJob, SubmitArguments, SubmittingCommand};
 use lote_terminal::output::OutputFormat;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, is_container_name};
 use std::process::ExitCode;
@@ -101,7 +101,7 @@ enum Request {
     },
     Folder(Box<FolderStage>),
     /// A stage with `--store`, and the folder to which its results are delivered.
-    Stored(Box<JobDescription>, Option<LocalFolder>),
+    Stored(Box<LocalJob>, Option<LocalFolder>),
 }
 
 pub fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
@@ -209,8 +209,7 @@ impl MakeArguments {
 
         let settings = self.settings()?;
         let MakeArguments { submit, fresh, force, skip_failed, .. } = self;
-        let mut job =
-            JobDescription { waits: true, stage: Some(settings), ..submit.into_description()? };
+        let mut job = LocalJob { waits: true, stage: Some(settings), ..submit.into_local_job()? };
         ensure!(
             !job.is_stored,
             "a stage with `{STORAGE_PREFIX}` paths needs --store PATTERN for its results"
@@ -248,12 +247,12 @@ impl MakeArguments {
         }
         let local_folder = local_path.map(|path| LocalFolder::new(&path, &name)).transpose()?;
 
-        let mut job = JobDescription {
+        let mut job = LocalJob {
             id: Some(name),
             resumes: true,
             waits: true,
             stage: Some(settings),
-            ..submit.into_description()?
+            ..submit.into_local_job()?
         };
         read_sources(&mut job)?;
         Ok(Request::Stored(Box::new(job), local_folder))
@@ -270,7 +269,7 @@ impl MakeArguments {
 }
 
 /// Reads the script of a stage, and refuses what it asks for in vain.
-fn read_sources(job: &mut JobDescription) -> anyhow::Result<()> {
+fn read_sources(job: &mut LocalJob) -> anyhow::Result<()> {
     job.read_sources(DirectiveUse::Follow)?;
     ensure!(
         job.after.is_empty() && !job.when.hold,
@@ -335,7 +334,7 @@ mod tests {
         make: MakeArguments,
     }
 
-    fn convert(typed: &str) -> anyhow::Result<JobDescription> {
+    fn convert(typed: &str) -> anyhow::Result<LocalJob> {
         let words = shell_words::split(&format!("make {typed}"))?;
         match Typed::try_parse_from(words)?.make.into_request()? {
             Request::Folder(stage) => Ok(stage.job),

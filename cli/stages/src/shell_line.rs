@@ -8,10 +8,10 @@ use lote_api::job_status::jobs::FailureSummary;
 use lote_api::stored_jobs::{BASH_PREFIX, IMAGE_PREFIX};
 use lote_files::snapshot::missing_program::is_executable;
 use lote_jobs::follow::failures::lacks_only_results;
-use lote_jobs::submit::JobDescription;
-use lote_jobs::submit::description::command_source::is_empty_command;
+use lote_jobs::submit::LocalJob;
 use lote_jobs::submit::expansion::task_command::note_windows_line_endings;
 use lote_jobs::submit::local_digest::find_programs;
+use lote_jobs::submit::local_job::command_source::is_empty_command;
 use lote_jobs::submit::options::script::SCRIPT_BYTES_MAX;
 use lote_jobs::submit::options::slurm::parse_directives;
 use lote_sweeps::shell_line::ShellLine;
@@ -59,7 +59,7 @@ pub(crate) fn with_error_checks(line: &str, has_image: bool) -> anyhow::Result<S
 
 /// Checks the user's own scripts that the line names. `environment` is that of the tasks.
 pub(crate) fn check_scripts(
-    job: &JobDescription,
+    job: &LocalJob,
     environment: &[EnvironmentSetting],
 ) -> anyhow::Result<()> {
     let Some(line) = job.tasks.shell_line.as_deref() else { return Ok(()) };

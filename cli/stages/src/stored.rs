@@ -25,7 +25,7 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use lote_client::Client;
 use lote_client::common_options::client;
-use lote_jobs::submit::JobDescription;
+use lote_jobs::submit::LocalJob;
 use lote_jobs::submit::placement::destination::SubmitDestination;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_jobs::submit::submitter::{CreatedJob, Submitter};
@@ -38,7 +38,7 @@ pub struct StoredJobs;
 
 #[async_trait(?Send)]
 impl Submitter for StoredJobs {
-    async fn preview(&self, job: &mut JobDescription) -> anyhow::Result<ExitCode> {
+    async fn preview(&self, job: &mut LocalJob) -> anyhow::Result<ExitCode> {
         let client = client(&job.common)?;
         let StoredTasks { stored, task_set, .. } = StoredTasks::read(&client, job).await?;
         let destination = SubmitDestination::find(&client, job, None).await?;
@@ -48,11 +48,7 @@ impl Submitter for StoredJobs {
         dry_run::print_planned(job, task_set, planned)
     }
 
-    async fn create(
-        &self,
-        client: &Client,
-        job: &mut JobDescription,
-    ) -> anyhow::Result<CreatedJob> {
+    async fn create(&self, client: &Client, job: &mut LocalJob) -> anyhow::Result<CreatedJob> {
         let StoredTasks { stored, task_set, mirror } = StoredTasks::read(client, job).await?;
         if let Some(problem) = mirror.find_name_conflict()? {
             bail!("{}; choose another --id", problem.message);

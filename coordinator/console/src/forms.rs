@@ -8,10 +8,10 @@
 //!             └─► valid: create the object as the CLI would, and redirect to its page
 //! ```
 
-mod copied_settings;
 mod copy;
+mod equivalent_command;
 mod job;
-pub mod new_job;
+mod job_fields;
 mod packages;
 mod pool;
 mod schedule;
@@ -23,7 +23,8 @@ use super::page_url::PageUrl;
 use super::{PageRequest, format, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};
-pub use copy::copy_job;
+pub use copy::{NotCopyable, copy_job};
+pub use job::command_of_copy;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::audit;
 use lote_types::model::files::result_stamp::Digest;
@@ -214,11 +215,7 @@ impl FormKind {
     /// The CLI command that is equivalent to the valid part of the input.
     fn command(self, request: &PageRequest, values: &mut FormValues) -> String {
         match self {
-            FormKind::Job => {
-                let mut job = job::parse(values);
-                job::expand(request, values, &mut job);
-                job.command()
-            }
+            FormKind::Job => job::FilledForm::read(request, values).command(),
             FormKind::Pool => pool::command(values),
             FormKind::Schedule => schedule::command(values, (request.console.api.clock)()),
         }

@@ -1,6 +1,7 @@
 //! Requests and answers that submit, change, retry and delete jobs.
 
 pub mod change_resources;
+pub mod description;
 pub mod job_cleanup;
 pub mod retry;
 pub mod schedule;

@@ -12,6 +12,7 @@
 //! | [`pipefail`] | keeps a reader that stops early from failing its pipeline |
 //! | [`value_rules`] | refuses the values that would not stay text |
 //! | [`templates`] | checks all texts of a sweep that may have placeholders |
+//! | [`sweep`] | makes a task of each row of a list |
 //! | [`column_names`] | turns the names of columns into numbers |
 //! | [`table`] | reads the text of a list or a table |
 
@@ -21,6 +22,7 @@ pub mod pipefail;
 pub mod programs;
 pub mod quoting;
 pub mod shell_line;
+pub mod sweep;
 pub mod table;
 pub mod templates;
 pub mod value_rules;

@@ -23,7 +23,7 @@ pub fn find(line: &str, values: &[String]) -> Vec<String> {
     }
 
     let mut patterns = BTreeSet::new();
-    let words = line.commands().iter().flatten().chain(&line.other_words).chain(values);
+    let words = line.words().chain(values);
     for word in words.filter(|word| word.contains(WILDCARDS)) {
         // An assignment may give several patterns to a variable.
         let assigned = word.split_once('=').map_or(word.as_str(), |(_, value)| value);

@@ -57,41 +57,12 @@ impl ShellLine<'_> {
     }
 }
 
-/// Builds a shell command that runs `script` and passes its placeholders (`{}`, `{.}` and so on) as
-/// arguments. If values were inserted into the script, the shell would split them at spaces, and
-/// execute any text after a `;`.
-///
-/// Returns `None` to leave the command unchanged: if no placeholder can become an argument, or if
-/// all values are plain words.
-pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
-    if values.iter().all(|value| shell::is_plain(value)) {
-        return None;
-    }
-
-    let mut placeholders = Vec::new();
-    let pass_placeholder = |LinePlaceholder { braced, context }: &LinePlaceholder<'_>| {
-        let Some(variable) = variable(context.quoting, placeholders.len() + 1) else {
-            return braced.text.to_owned();
-        };
-        placeholders.push(braced.text.to_owned());
-        variable
-    };
-    let rewritten = ShellLine::parse(script).rewrite(pass_placeholder, str::to_owned);
-
-    // Copy the arguments into variables, because inside a shell function `$1` is the function's own
-    // argument.
-    let variables = (1..=placeholders.len()).map(argument_assignment);
-    let script = variables.chain([rewritten]).collect::<String>();
-    let words = ["/bin/sh", "-c", &script, "sh"].map(str::to_owned);
-    (!placeholders.is_empty()).then(|| words.into_iter().chain(placeholders).collect())
-}
-
 fn argument_assignment(number: usize) -> String {
     format!("value_{number}=$1; shift; ")
 }
 
-/// Reverses [`with_arguments`] for display: returns the command line with the script as it was
-/// typed. `None` for any other command line.
+/// Up to version 19, the console passed a line's placeholders to its shell as arguments. Returns
+/// the command line of such a job with the script as it was typed; `None` for any other.
 pub fn without_arguments(command_line: &str) -> Option<String> {
     let words = shell::split(command_line)?;
     let [program, option, script, _, placeholders @ ..] = &words[..] else { return None };

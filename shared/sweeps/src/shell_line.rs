@@ -25,11 +25,28 @@ pub struct ShellLine<'a> {
     pub(crate) documents: Vec<HereDocument>,
     pub(crate) pipe_writers: Vec<PipeWriter>,
     commands: Vec<Vec<String>>,
-    /// The words of loops and redirections, which the shell expands like arguments.
-    pub(crate) other_words: Vec<String>,
+    loop_words: Vec<String>,
+    redirections: Vec<Redirection>,
     replaced_files: Vec<String>,
     own_variables: BTreeSet<&'a str>,
     has_known_structure: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Redirection {
+    /// The word after the operator, without its quotes.
+    pub target: String,
+    pub kind: RedirectionKind,
+    /// How many of [`ShellLine::commands`] come before the command that has it.
+    pub position: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RedirectionKind {
+    Read,
+    Replace,
+    /// It appends, copies a descriptor, or gives the command a text.
+    Other,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -151,6 +168,26 @@ impl<'a> ShellLine<'a> {
     /// lost their quotes, but keep their placeholders.
     pub fn commands(&self) -> &[Vec<String>] {
         &self.commands
+    }
+
+    /// The values of `for` loops.
+    pub fn loop_words(&self) -> &[String] {
+        &self.loop_words
+    }
+
+    pub fn redirections(&self) -> &[Redirection] {
+        &self.redirections
+    }
+
+    /// The words of all commands, loops and redirections.
+    pub fn words(&self) -> impl Iterator<Item = &String> {
+        let targets = self.redirections.iter().map(|redirection| &redirection.target);
+        self.commands.iter().flatten().chain(&self.loop_words).chain(targets)
+    }
+
+    /// The texts of the here-documents.
+    pub fn document_texts(&self) -> impl Iterator<Item = &'a str> {
+        self.documents.iter().map(|document| &self.text[document.body.clone()])
     }
 
     /// The files that every run of the line replaces with its output, with their placeholders.

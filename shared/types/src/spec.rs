@@ -62,7 +62,7 @@ mod task;
 
 pub use job::{
     AutoPool, FailureLimit, GrantedStore, JobSpec, ManagerTask, PoolLifetime, PreparationTask,
-    ReleaseTask,
+    ReleaseTask, StoredDescription,
 };
 pub use patch::{JobPatch, PoolPatch, PoolRulesPatch, SchedulePatch};
 pub use pool::{AutoScale, PoolSpec, StartTask};

@@ -5,7 +5,7 @@
 //! leads to them.
 
 use super::home_dir;
-use super::mentions::{expand_home, script_and_arguments, uncommented_words};
+use super::mentions::{self, expand_home, script_and_arguments};
 use super::python_environments::{self, list_folder, site_packages};
 use super::scan::FolderScan;
 use lote_api::job_control::submission::Submission;
@@ -19,10 +19,10 @@ pub fn paths_named_by(submission: &Submission, folder: &Path) -> Vec<PathBuf> {
 
     let (script, arguments) = script_and_arguments(submission, folder);
     let texts = arguments.iter().chain(&script);
-    let words = texts.flat_map(|text| uncommented_words(text.strip_prefix("#!").unwrap_or(text)));
+    let words = texts.flat_map(|text| mentions::words(text.strip_prefix("#!").unwrap_or(text)));
     let home = home_dir();
     let from_command =
-        words.map(|word| expand_home(word, home.as_deref()).unwrap_or_else(|| word.into()));
+        words.map(|word| expand_home(&word, home.as_deref()).unwrap_or_else(|| word.into()));
 
     from_variables.chain(from_command).filter(|path| path.is_absolute()).collect()
 }

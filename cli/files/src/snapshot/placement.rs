@@ -7,13 +7,31 @@ use lote_api::file_storage::submitter_folder::{FolderProbeResults, HostProbeResu
 use lote_api::job_control::submission::Submission;
 use lote_types::model::{TaskResources, is_gpu_type};
 use lote_types::protocol::folder::FolderVisibility;
+use std::str::FromStr;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SnapshotPolicy {
     #[default]
     Auto,
     Always,
     Never,
+}
+
+impl SnapshotPolicy {
+    pub const NAMES: [(&str, SnapshotPolicy); 3] = [
+        ("auto", SnapshotPolicy::Auto),
+        ("always", SnapshotPolicy::Always),
+        ("never", SnapshotPolicy::Never),
+    ];
+}
+
+impl FromStr for SnapshotPolicy {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<SnapshotPolicy, &'static str> {
+        let found = SnapshotPolicy::NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
+        found.map(|(_, policy)| *policy).ok_or("the value must be auto, always or never")
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use super::placement::SnapshotPolicy;
 use super::python_environments::{ACTIVATION_VARIABLES, normalize};
 use super::take_snapshot::SnapshotListing;
 use super::{
-    SnapshotArguments, check_mounts, display_path, first_program, host_names, probe_hosts, upload,
+    SnapshotRequest, check_mounts, display_path, first_program, host_names, probe_hosts, upload,
 };
 use anyhow::Context;
 pub use compared_files::ComparedFiles;
@@ -53,7 +53,7 @@ impl ProjectListing {
     /// `named_paths` are the paths that the job mentions, `lists` the files from which it reads its
     /// tasks, and `inputs` its local inputs, relative to the current folder. Blocking.
     pub fn new(
-        options: &SnapshotArguments,
+        options: &SnapshotRequest,
         program: Option<&str>,
         named_paths: &[PathBuf],
         lists: &[&Path],

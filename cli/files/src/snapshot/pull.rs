@@ -10,7 +10,6 @@ use lote_api::command_codes::CommandCode;
 use lote_api::errors::Code;
 use lote_api::file_storage::submitter_folder::{FolderResults, FolderTaskResult};
 use lote_api::routes::{self, ByteStream, Route};
-use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{labels, latest_runs, reference};
 use lote_client::reporting::error_report::{CodedMessage, command_error};
 use lote_client::{Client, error_status, has_code};
@@ -18,7 +17,7 @@ use lote_shared::clock;
 use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
 use lote_shared::sparse::SparseWriter;
 use lote_terminal::note;
-use lote_terminal::output::{self, one_line};
+use lote_terminal::output::{self, OutputFormat, one_line};
 use lote_types::model::{JobId, TaskId};
 use lote_types::protocol::results_delivery::{Delivery, FileTally, Remark};
 use lote_types::protocol::snapshot_results::{DeliveryTarget, ResultKind};
@@ -32,23 +31,17 @@ use std::time::Duration;
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(300);
 
-#[derive(Debug, clap::Args)]
-pub struct PullArguments {
-    /// The job: @NUMBER, @last, its id or its name. This also works for a deleted job
-    job: String,
-    /// Write all stored results into this folder instead, including those that were already copied
-    /// back
-    #[arg(long, value_name = "FOLDER")]
-    to: Option<PathBuf>,
-    /// Instead of copying the results, restore this file or folder from the job's snapshot, as it
-    /// was before the job ran. Existing files are not overwritten
-    #[arg(long, value_name = "PATH")]
-    restore: Vec<PathBuf>,
-    /// Delete the stored results that have not been copied back
-    #[arg(long, conflicts_with_all = ["to", "restore"])]
-    discard: bool,
-    #[command(flatten)]
-    common: ClientOptions,
+/// What a user wants done with the stored results of a job.
+#[derive(Debug)]
+pub struct PullRequest {
+    /// A reference to the job, which may have been deleted.
+    pub job: String,
+    /// The folder that gets all results, in place of the job's own.
+    pub to: Option<PathBuf>,
+    /// If there are any, these paths are restored from the snapshot instead.
+    pub restore: Vec<PathBuf>,
+    /// Whether the results are deleted instead.
+    pub discard: bool,
 }
 
 /// The stored results of a job, or of one of its retries.
@@ -122,11 +115,13 @@ impl PulledResults {
     }
 }
 
-pub async fn main(
-    PullArguments { job, to, restore, discard, common }: &PullArguments,
+pub async fn perform(
+    client: &Client,
+    request: &PullRequest,
+    format: OutputFormat,
 ) -> anyhow::Result<()> {
-    let client = client(common)?;
-    let run = RunResults::list_including_deleted(&client, job, !*discard).await?;
+    let PullRequest { job, to, restore, discard } = request;
+    let run = RunResults::list_including_deleted(client, job, !*discard).await?;
     let job = &run.id.clone();
 
     if run.listing.runs.is_empty() {
@@ -138,9 +133,9 @@ pub async fn main(
     }
 
     if *discard {
-        run.discard(&client).await?;
+        run.discard(client).await?;
         return output::print_result(
-            common.output,
+            format,
             &json!({ "discarded": job }),
             &format!("deleted the stored results of job {}", labels::label(job)),
         );
@@ -152,7 +147,7 @@ pub async fn main(
 
     let (totals, missing) = if restore.is_empty() {
         let (pulled, missing) =
-            pull_all_runs(&client, run, to.as_deref(), &EndedRuns::default()).await?;
+            pull_all_runs(client, run, to.as_deref(), &EndedRuns::default()).await?;
         (pulled.totals, missing)
     } else {
         let snapshot = run
@@ -161,7 +156,7 @@ pub async fn main(
             .as_ref()
             .with_context(|| format!("job `{job}` has no snapshot"))?;
         let (folder, target) = run.destination(to.as_deref())?;
-        (stored_snapshot::restore(&client, snapshot, restore, folder, target).await?, None)
+        (stored_snapshot::restore(client, snapshot, restore, folder, target).await?, None)
     };
 
     let lines: Vec<String> = [totals.summary(), totals.differences()]
@@ -174,7 +169,7 @@ pub async fn main(
     } else {
         lines.join("\n")
     };
-    output::print_result(common.output, &json!(totals), &text)?;
+    output::print_result(format, &json!(totals), &text)?;
     ensure_complete(job, missing)
 }
 

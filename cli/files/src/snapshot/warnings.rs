@@ -3,7 +3,7 @@
 //! Paths are found by their look, in any language, so the findings are warnings and never refusals.
 
 use super::ignore_rules::IGNORE_FILE;
-use super::mentions::{expand_home, script_and_arguments, uncommented_words};
+use super::mentions::{self, expand_home, script_and_arguments};
 use super::python_environments::normalize;
 use super::sendable::advice_for_outside_paths;
 use super::take_snapshot::SnapshotListing;
@@ -63,8 +63,8 @@ fn outside_paths_warning(submission: &Submission, listing: &SnapshotListing) -> 
 pub fn named_paths(text: &str, folder: &Path, home: Option<&Path>) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     let mut has_changed_folder = false;
-    for word in uncommented_words(text) {
-        has_changed_folder |= ["cd", "pushd"].contains(&word);
+    for word in &mentions::words(text) {
+        has_changed_folder |= ["cd", "pushd"].contains(&word.as_str());
         if let Some(path) = expand_home(word, home) {
             paths.push(path);
         } else if word.trim_start_matches("./").starts_with("../") {
@@ -124,7 +124,7 @@ fn hidden_data_warning(submission: &Submission, folder: &Path) -> Option<String>
 fn git_warning(submission: &Submission, listing: &SnapshotListing) -> Option<String> {
     let folder = listing.folder();
     let (script, arguments) = script_and_arguments(submission, folder);
-    if !reads_repository(&arguments.join(" ")) && !script.as_deref().is_some_and(reads_repository) {
+    if !reads_repository(arguments) && !reads_repository(script.as_slice()) {
         return None;
     }
 
@@ -139,10 +139,10 @@ fn git_warning(submission: &Submission, listing: &SnapshotListing) -> Option<Str
 }
 
 /// Whether a command or script calls git for more than a repository that it creates itself.
-fn reads_repository(text: &str) -> bool {
-    let words: Vec<&str> = uncommented_words(text).filter(|word| !word.is_empty()).collect();
+fn reads_repository(texts: &[String]) -> bool {
+    let words = Vec::from_iter(texts.iter().flat_map(|text| mentions::words(text)));
     let first_call = words.windows(2).find(|pair| pair[0] == "git");
-    first_call.is_some_and(|call| !["clone", "init"].contains(&call[1]))
+    first_call.is_some_and(|call| !["clone", "init"].contains(&call[1].as_str()))
 }
 
 /// Warns of tasks that run one at a time, because each often goes on from the checkpoint of the one
@@ -173,7 +173,7 @@ mod tests {
             ("git clone $URL lib && git -C lib checkout v2", false),
             ("# git pull first\npip install git+https://example.org/x", false),
         ] {
-            assert_eq!(reads_repository(text), expected, "{text}");
+            assert_eq!(reads_repository(&[text.to_owned()]), expected, "{text}");
         }
     }
 

@@ -1,6 +1,6 @@
 //! Waits before a submission whose tasks depend on what the jobs of `--after` make.
 
-use super::JobDescription;
+use super::LocalJob;
 use super::options::start_conditions::AfterSpec;
 use anyhow::{Context, ensure};
 use lote_api::job_control::retry::JobRuns;
@@ -14,7 +14,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Waits for the jobs of `--after`, whose files decide which tasks the job has.
-pub async fn await_earlier_stages(client: &Client, job: &JobDescription) -> anyhow::Result<()> {
+pub async fn await_earlier_stages(client: &Client, job: &LocalJob) -> anyhow::Result<()> {
     let needs_whole_job = |stage: &AfterSpec| {
         stage.task.is_none()
             && ![DependencyEvent::Each, DependencyEvent::Started].contains(&stage.until)

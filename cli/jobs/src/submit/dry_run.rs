@@ -1,8 +1,8 @@
 //! `--dry-run`: prints the command of each task, as a shell would read it.
 
-use crate::submit::description::command_source::CommandSource;
+use crate::submit::local_job::command_source::CommandSource;
 use crate::submit::resume::ResumedJob;
-use crate::submit::{JobDescription, TasksToSubmit};
+use crate::submit::{LocalJob, TasksToSubmit};
 use lote_api::job_control::submission::SubmissionTasks;
 use lote_client::common_options::{client, print_json_value, stdout_is_terminal};
 use lote_sweeps::templates::SweepTemplates;
@@ -17,7 +17,7 @@ use serde_json::json;
 use std::process::ExitCode;
 
 /// Needs a cluster only with `--resume`.
-pub async fn print(job: &JobDescription) -> anyhow::Result<ExitCode> {
+pub async fn print(job: &LocalJob) -> anyhow::Result<ExitCode> {
     let mut task_set = TasksToSubmit::from_job(job)?;
     let resumed = match job.resumed_id() {
         Some(id) => ResumedJob::find(&client(&job.common)?, id, job, &mut task_set).await?,
@@ -28,7 +28,7 @@ pub async fn print(job: &JobDescription) -> anyhow::Result<ExitCode> {
 
 /// `reasons` is empty, or says for each task why it has to run.
 pub fn print_commands(
-    job: &JobDescription,
+    job: &LocalJob,
     task_set: &TasksToSubmit,
     resumed: Option<&ResumedJob>,
     reasons: Vec<String>,

@@ -10,7 +10,7 @@ mod named_paths;
 
 use self::locale::InheritedLocale;
 use crate::local_programs;
-use crate::submit::JobDescription;
+use crate::submit::LocalJob;
 use crate::submit::expansion::task_command::CommandWithFiles;
 use crate::submit::lists;
 use crate::submit::options::place_options::PlaceArguments;
@@ -135,7 +135,7 @@ pub struct LocalFiles {
 /// Returns the job's digest. Adds the variables that the job inherits to those that the user has
 /// passed, and the programs that have to be sent to the other files. Blocks.
 pub(super) fn prepare(
-    job: &JobDescription,
+    job: &LocalJob,
     place: &PlaceArguments,
     code: &[String],
     environment: &mut BTreeMap<String, String>,
@@ -238,7 +238,7 @@ pub(super) fn prepare(
 }
 
 /// Names the programs that a stage compares, and those that a user may wrongly expect it to.
-fn note_programs(job: &JobDescription, programs: &LocalPrograms, has_search_path: bool) {
+fn note_programs(job: &LocalJob, programs: &LocalPrograms, has_search_path: bool) {
     let list = |paths: Vec<&PathBuf>| {
         one_line(&Vec::from_iter(paths.iter().map(|path| path.to_string_lossy())).join(", "))
     };
@@ -261,7 +261,7 @@ fn note_programs(job: &JobDescription, programs: &LocalPrograms, has_search_path
 }
 
 fn list_project(
-    job: &JobDescription,
+    job: &LocalJob,
     code: &[String],
     environment: &BTreeMap<String, String>,
     command: &CommandWithFiles,

@@ -2,6 +2,7 @@
 
 pub(super) mod availability;
 pub mod env_file;
+pub(super) mod file_options;
 pub mod getopt;
 pub mod list_options;
 pub mod observe_options;

@@ -1,19 +1,20 @@
-//! Fills the [`Submission`] of a command from its options.
+//! Completes the description of a job with what this machine and the cluster know, and has its
+//! [`Submission`] made.
 
 use super::checks::file_warnings;
-use super::description::command_source::CommandSource;
-use super::expansion::stored_spec;
 use super::expansion::task_command::CommandWithFiles;
-use super::expansion::task_set::list_entries;
 use super::local_digest::{self, LocalDigest, LocalFiles};
+use super::local_job::command_source::CommandSource;
 use super::options::output;
 use super::options::output::PatternValues;
 use super::options::place_options::TaskVariables;
 use super::options::start_conditions;
 use super::placement::destination::SubmitDestination;
 use super::placement::{result_store, script_variables};
-use super::{JobDescription, TasksToSubmit, generate_id, notify};
+use super::{LocalJob, TasksToSubmit, generate_id, notify};
 use anyhow::{Context, anyhow, ensure};
+use lote_api::job_control::description::tasks::ExpandedTasks;
+use lote_api::job_control::description::{JobDescription, JobSettings, SubmissionContext};
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_api::stored_jobs::checks;
 use lote_client::Client;
@@ -26,7 +27,7 @@ use lote_terminal::output::one_line;
 use lote_types::model::EnvironmentSetting;
 use lote_types::model::files::result_stamp::DigestHasher;
 use lote_types::spec::process::{FUNCTION_PREFIX, ProcessSettings};
-use lote_types::spec::stored_job::{Observation, StoredFolder, StoredJob};
+use lote_types::spec::stored_job::{Observation, StoredFolder};
 
 /// A job that is ready to be submitted.
 pub struct PreparedJob {
@@ -45,29 +46,20 @@ impl PreparedJob {
     /// Builds the submission and uploads its files.
     pub async fn build(
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
         task_set: TasksToSubmit,
         destination: &SubmitDestination,
     ) -> anyhow::Result<PreparedJob> {
         let place = &destination.place;
-        let TasksToSubmit { mut tasks, templates, .. } = task_set;
+        let TasksToSubmit { description, mut tasks, templates, .. } = task_set;
         let SweepTemplates { command, files, variables, .. } = &templates;
 
         let mut program = CommandWithFiles::new(job, command, place)?;
-        if let SubmissionTasks::List { entries, .. } = &mut tasks
-            && program.start.is_script()
-        {
-            // The values of an entry are the script's arguments.
-            for entry in entries {
-                entry.command.splice(..0, program.command.clone());
-            }
-        }
-
         let batch_script = program.keep_batch_script(job, place);
 
         let can_be_vouched = || place.is_here() || program.files.can_be_summed();
         let person = destination.person.clone().filter(|_| can_be_vouched());
-        let journal = job.settings.process.journal.clone();
+        let journal = job.journal.clone();
         let mut process =
             ProcessSettings { start: program.start, batch_script, journal, ..place.process()? };
         if person.is_some() || job.slurm.is_some() {
@@ -80,7 +72,7 @@ impl PreparedJob {
         process.collected = job.collect.to_vec();
         let output = job.tasks.output.with_templates(&templates.output);
         process.output = output.files(client, place, person.as_ref(), &patterns).await?;
-        let has_output_per_entry = output::resolve_entries(&mut tasks, place)?;
+        output::resolve_entries(&mut tasks, place)?;
 
         let TaskVariables { mut environment, chosen } =
             place.collect_variables(&client.secret())?;
@@ -111,31 +103,34 @@ impl PreparedJob {
              task reads them"
         );
 
-        let (store, results) =
-            result_store::request(client, job, &id, &files.patterns).await?.unzip();
-        let stored = job.is_stored.then(|| StoredJob {
-            digest,
-            results: results.clone(),
-            observation: job.observed.map(|_| Observation { sent: programs }),
-            ..stored_spec::from_options(job, &templates)
-        });
-        let mut submission = Submission {
-            is_person_optional: !place.is_here() && process.output.is_none(),
-            command: program.command,
-            has_files_per_entry: list_entries(&tasks).iter().any(|entry| entry.files.is_some()),
-            tasks,
-            has_output_per_entry,
+        let store = result_store::request(client, job, &id, &files.patterns).await?;
+        let results = store.as_ref().map(|(_, folder)| folder.clone());
+        let is_person_optional = !place.is_here() && process.output.is_none();
+        if let Some(slurm) = job.slurm.as_ref() {
+            slurm.apply_to_process(&mut process);
+        }
+
+        let description =
+            JobDescription { tasks: description, settings: complete_settings(job, destination)? };
+        let notification = job.notify.as_deref().map(|notify| notify::for_job(notify, &id));
+        let context = SubmissionContext {
+            key: uuid::Uuid::new_v4().simple().to_string(),
+            id,
             process: ProcessSettings { functions, ..process },
             environment,
-            inputs: files.inputs.clone(),
+            sent: job.inputs.earlier_files().cloned(),
             store,
-            stored,
-            ..complete_settings(job, destination, id)?
+            notification: notification.transpose().context("--notify")?,
+            terminal: job.terminal.clone(),
+            is_person_optional,
+            digest,
+            observation: job.observed.map(|_| Observation { sent: programs }),
         };
+        let mut submission = description.submission(ExpandedTasks { tasks, templates }, context);
         if let Some(slurm) = job.slurm.as_ref() {
             slurm.apply_to(&mut submission);
         }
-        submission.unbuffer_python();
+
         check(job, &submission, &code)?;
         program.files.check_ignored_inputs(&submission)?;
         if submission.share && !submission.dry_run {
@@ -166,32 +161,27 @@ impl PreparedJob {
     }
 }
 
-/// Adds what depends on a job's id and destination to its settings.
+/// Adds what depends on a job's destination and its script to its settings.
 fn complete_settings(
-    job: &JobDescription,
+    job: &LocalJob,
     destination: &SubmitDestination,
-    id: String,
-) -> anyhow::Result<Submission> {
+) -> anyhow::Result<JobSettings> {
     let settings = &job.settings;
-    let notification = job.notify.as_deref().map(|notify| notify::for_job(notify, &id));
     let has_time_limit = settings.time_limit_s.is_some()
         || settings.request.as_ref().is_some_and(|demand| demand.is_preemptible);
 
-    Ok(Submission {
-        key: uuid::Uuid::new_v4().simple().to_string(),
-        id,
+    Ok(JobSettings {
         pool: destination.pool.clone(),
         slots: destination.slots(job),
         remotes: destination.remotes.clone(),
         start: start_conditions::from_arguments(&job.after, &job.when)?,
         warning: job.tasks.output.warning(has_time_limit)?.cloned(),
-        notification: notification.transpose().context("--notify")?,
         ..settings.clone()
     })
 }
 
 /// Refuses a submission that cannot work, and prints the warnings about its files.
-fn check(job: &JobDescription, submission: &Submission, code: &[String]) -> anyhow::Result<()> {
+fn check(job: &LocalJob, submission: &Submission, code: &[String]) -> anyhow::Result<()> {
     checks::check(submission).map_err(|reason| anyhow!(reason))?;
 
     // An observed stage of `lote make` is refused if it lacks a variable.
@@ -204,7 +194,7 @@ fn check(job: &JobDescription, submission: &Submission, code: &[String]) -> anyh
 }
 
 /// The words and the shell code that the tasks run, with their placeholders.
-fn command_texts(job: &JobDescription, command: &[String], tasks: &SubmissionTasks) -> Vec<String> {
+fn command_texts(job: &LocalJob, command: &[String], tasks: &SubmissionTasks) -> Vec<String> {
     let mut texts = command.to_vec();
     match (job.tasks.source, tasks) {
         (CommandSource::Script, _) => {

@@ -11,7 +11,7 @@ pub use kept_results::warn_about_newer_script;
 pub use program_record::ProgramRecord;
 
 use super::expansion::task_set::list_entries;
-use super::{JobDescription, TasksToSubmit};
+use super::{LocalJob, TasksToSubmit};
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
 use lote_api::errors::Code;
@@ -46,7 +46,7 @@ impl ResumedJob {
     pub async fn find(
         client: &Client,
         id: &str,
-        job: &JobDescription,
+        job: &LocalJob,
         task_set: &mut TasksToSubmit,
     ) -> anyhow::Result<Option<ResumedJob>> {
         let Some(run) = fetch_next_run(client, id).await? else { return Ok(None) };

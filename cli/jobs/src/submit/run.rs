@@ -3,7 +3,7 @@
 
 use super::stdin;
 use super::submitter::{self, Submitter};
-use super::{DirectiveUse, JobDescription, SubmitArguments, generate_id};
+use super::{DirectiveUse, LocalJob, SubmitArguments, generate_id};
 use crate::follow;
 use crate::follow::task::{CLOSED_PIPE_EXIT_CODE, cancel_job, task_exit_code};
 use anyhow::{bail, ensure};
@@ -49,7 +49,7 @@ pub async fn main(
         arguments.stdin = arguments.program().is_some_and(|program| stdin::should_forward(program));
     }
 
-    let mut job = arguments.into_description()?;
+    let mut job = arguments.into_local_job()?;
     ensure!(
         !job.tasks.is_sweep(),
         "`lote run` is for one task; use `lote submit --wait` for several tasks"
@@ -83,7 +83,7 @@ pub async fn main(
     if lacks_results && !has_failed { Ok(ExitCode::FAILURE) } else { exit_code }
 }
 
-fn explain_end(job: &JobDescription, id: &str, task: &BatchTask) {
+fn explain_end(job: &LocalJob, id: &str, task: &BatchTask) {
     let info = &task.execution_info;
     let message = info.failure_message().unwrap_or_default();
     let cause = EndCause::from_failure(info.failure_code(), message);
@@ -102,8 +102,8 @@ fn explain_end(job: &JobDescription, id: &str, task: &BatchTask) {
 pub async fn run_attached(
     client: &Client,
     submitter: &dyn Submitter,
-    job: &mut JobDescription,
-    on_start: impl FnOnce(&JobDescription),
+    job: &mut LocalJob,
+    on_start: impl FnOnce(&LocalJob),
 ) -> anyhow::Result<ControlFlow<ExitCode, Value>> {
     let (id, mut interrupts) = match submit_and_await_start(client, submitter, job).await? {
         ControlFlow::Continue(started) => started,
@@ -149,7 +149,7 @@ pub async fn run_attached(
 pub async fn submit_and_await_start(
     client: &Client,
     submitter: &dyn Submitter,
-    job: &mut JobDescription,
+    job: &mut LocalJob,
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
     ensure!(!job.resumes, "--resume works only with `lote submit`");
     let name = job.settings.name.as_deref().filter(|_| job.slurm.is_none());
@@ -172,7 +172,7 @@ pub async fn submit_and_await_start(
     Ok(ControlFlow::Continue((id, interrupts)))
 }
 
-async fn await_start(client: &Client, job: &JobDescription, id: &str) -> anyhow::Result<()> {
+async fn await_start(client: &Client, job: &LocalJob, id: &str) -> anyhow::Result<()> {
     let slurm = job.slurm.as_ref();
     let started = || follow::task::wait_until_started(client, id, "1");
     let ids = vec![id.to_owned()];
@@ -188,7 +188,7 @@ async fn await_start(client: &Client, job: &JobDescription, id: &str) -> anyhow:
         }
     }
 
-    if job.settings.terminal.is_some() || slurm.is_some() {
+    if job.terminal.is_some() || slurm.is_some() {
         started().await?;
     }
 

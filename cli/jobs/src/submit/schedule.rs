@@ -2,7 +2,7 @@
 
 use super::placement::destination::SubmitDestination;
 use super::prepare::PreparedJob;
-use super::{DirectiveUse, JobDescription, SubmitArguments, TasksToSubmit};
+use super::{DirectiveUse, LocalJob, SubmitArguments, TasksToSubmit};
 use anyhow::bail;
 use lote_api::job_control::schedule::{ScheduleReceipt, ScheduleSubmission, UnschedulableOption};
 use lote_api::routes;
@@ -18,7 +18,7 @@ pub async fn send(
     arguments: SubmitArguments,
     mut request: ScheduleSubmission,
 ) -> anyhow::Result<ScheduleReceipt> {
-    let job = &mut arguments.into_description()?;
+    let job = &mut arguments.into_local_job()?;
     if let Some(option) = find_unsupported_option(job) {
         bail!(option);
     }
@@ -53,9 +53,8 @@ pub async fn send(
     response.read()
 }
 
-/// Finds an option that a schedule cannot take, before any file is read or sent. The list has only
-/// those that the job's settings do not show yet.
-fn find_unsupported_option(job: &JobDescription) -> Option<UnschedulableOption> {
+/// Finds an option that a schedule cannot take, before any file is read or sent.
+fn find_unsupported_option(job: &LocalJob) -> Option<UnschedulableOption> {
     let start = &job.when;
     let has_start_conditions =
         !job.after.is_empty() || start.after_any || start.hold || start.begin.is_some();
@@ -69,7 +68,10 @@ fn find_unsupported_option(job: &JobDescription) -> Option<UnschedulableOption> 
         (job.remote.choice(None).is_some(), UnschedulableOption::Remote),
         (job.snapshot.is_any_given(), UnschedulableOption::Snapshot),
         (job.waits || !job.collect.is_empty(), UnschedulableOption::Wait),
+        (job.settings.max_parallel.is_some(), UnschedulableOption::MaxParallel),
+        (job.settings.max_failures.is_some(), UnschedulableOption::MaxFailures),
+        (job.wants.preemptible, UnschedulableOption::Preemptible),
+        (job.settings.dry_run, UnschedulableOption::OfOtherCommands),
     ];
-    let found = options.into_iter().find_map(|(is_given, option)| is_given.then_some(option));
-    found.or_else(|| UnschedulableOption::find_in(&job.settings))
+    options.into_iter().find_map(|(is_given, option)| is_given.then_some(option))
 }

@@ -1,9 +1,7 @@
 //! `lote shell`: submits a task that is attached to the local terminal.
 
 use super::submitter::{self, Submitter};
-use super::{
-    DirectiveUse, JobDescription, SubmitArguments, SubmittingCommand, job_id_from_name, run,
-};
+use super::{DirectiveUse, LocalJob, SubmitArguments, SubmittingCommand, job_id_from_name, run};
 use crate::follow;
 use crate::shell::{OnHangup, SHELL_TASK_ID, attach_terminal};
 use anyhow::ensure;
@@ -63,7 +61,7 @@ pub async fn main(arguments: ShellArguments, stored: &dyn Submitter) -> anyhow::
         submit.command = ["/bin/sh", "-c", START_SCRIPT, "lote", &folder].map(str::to_owned).into();
     }
 
-    let mut job = submit.into_description()?;
+    let mut job = submit.into_local_job()?;
     ensure!(
         !job.tasks.is_sweep(),
         "`lote shell` is for one task; use `lote submit` for several tasks"
@@ -80,15 +78,15 @@ pub async fn main(arguments: ShellArguments, stored: &dyn Submitter) -> anyhow::
 pub async fn submit_and_attach(
     client: &Client,
     submitter: &dyn Submitter,
-    job: &mut JobDescription,
-    on_start: impl FnOnce(&JobDescription),
+    job: &mut LocalJob,
+    on_start: impl FnOnce(&LocalJob),
 ) -> anyhow::Result<ExitCode> {
     let name = job.slurm.as_ref().map_or(DEFAULT_NAME, |slurm| slurm.order.name.as_str());
     job.id.get_or_insert_with(|| job_id_from_name(name));
 
     let terminal = LocalTerminal::look()?;
     let size = TerminalSize { rows: terminal.rows, columns: terminal.columns };
-    job.settings.terminal = Some(Terminal { size, term: terminal.term });
+    job.terminal = Some(Terminal { size, term: terminal.term });
 
     let (id, mut interrupts) = match run::submit_and_await_start(client, submitter, job).await? {
         ControlFlow::Continue(started) => started,

@@ -5,7 +5,7 @@
 //! override the script's.
 
 use super::checks::{file_warnings, ignored_array};
-use super::description::JobDescription;
+use super::local_job::LocalJob;
 use super::options::script::{ScriptKind, SubmittedScript};
 use super::options::slurm::dependency::JobNaming;
 use super::options::slurm::{Directive, Directives, JobRequest, RequestDefaults, parse_directives};
@@ -85,7 +85,7 @@ pub enum DirectiveUse {
     Unread,
 }
 
-impl JobDescription {
+impl LocalJob {
     /// Checks the options, and reads standard input and the script.
     pub fn read_sources(&mut self, directives: DirectiveUse) -> anyhow::Result<()> {
         self.check_selection()?;
@@ -101,7 +101,7 @@ impl JobDescription {
 }
 
 impl DirectiveUse {
-    fn read_script(self, job: &mut JobDescription) -> anyhow::Result<Option<SubmittedScript>> {
+    fn read_script(self, job: &mut LocalJob) -> anyhow::Result<Option<SubmittedScript>> {
         let script = match self {
             DirectiveUse::Unread => None,
             _ => SubmittedScript::read(&job.tasks.command, job.tasks.input.as_deref()),
@@ -125,7 +125,7 @@ impl DirectiveUse {
 
 /// Applies a script's directives to the options that the command line left unset.
 fn apply_directives(
-    job: &mut JobDescription,
+    job: &mut LocalJob,
     script: SubmittedScript,
     all_directives: Vec<Directive>,
 ) -> anyhow::Result<SubmittedScript> {
@@ -170,7 +170,7 @@ fn apply_directives(
 /// Divides the directives into those to follow and those to name in a note.
 fn partition_directives(
     mut all_directives: Vec<Directive>,
-    job: &JobDescription,
+    job: &LocalJob,
 ) -> anyhow::Result<(Directives, Vec<Directive>)> {
     all_directives.retain(|directive| {
         directive.option != "nodes" || !["1", "1-1"].contains(&directive.value.as_str())
@@ -200,7 +200,7 @@ fn partition_directives(
     Ok((Directives(followed), ignored))
 }
 
-fn apply_start_conditions(job: &mut JobDescription, start: &StartConditions) -> anyhow::Result<()> {
+fn apply_start_conditions(job: &mut LocalJob, start: &StartConditions) -> anyhow::Result<()> {
     for dependency in &start.after {
         let DependencyTarget::Id(id) = &dependency.on else {
             bail!(
@@ -241,9 +241,9 @@ mod tests {
     }
 
     /// Applies a script with these lines to the options that are typed after `lote job submit`.
-    fn followed(typed: &str, lines: &str) -> anyhow::Result<JobDescription> {
+    fn followed(typed: &str, lines: &str) -> anyhow::Result<LocalJob> {
         let words = ["lote"].into_iter().chain(typed.split_whitespace());
-        let mut job = Typed::parse_from(words).submit.into_description()?;
+        let mut job = Typed::parse_from(words).submit.into_local_job()?;
         let lines: String = lines.split('|').map(|line| format!("#SBATCH {line}\n")).collect();
         let text = format!("#!/bin/bash\n{lines}true\n");
         job.tasks.input = Some(text.into());

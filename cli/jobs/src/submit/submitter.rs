@@ -7,7 +7,7 @@ use super::placement::destination::SubmitDestination;
 use super::placement::result_store;
 use super::prepare::PreparedJob;
 use super::resume::{ProgramRecord, ResumedJob};
-use super::{JobDescription, TasksToSubmit, dry_run, new_job_id, send};
+use super::{LocalJob, TasksToSubmit, dry_run, new_job_id, send};
 use crate::follow::progress::StoredResume;
 use crate::local_time;
 use async_trait::async_trait;
@@ -28,11 +28,10 @@ use std::process::ExitCode;
 #[async_trait(?Send)]
 pub trait Submitter {
     /// Prints the tasks that would run, and changes nothing.
-    async fn preview(&self, job: &mut JobDescription) -> anyhow::Result<ExitCode>;
+    async fn preview(&self, job: &mut LocalJob) -> anyhow::Result<ExitCode>;
 
     /// Returns once the cluster has the job with all of its tasks.
-    async fn create(&self, client: &Client, job: &mut JobDescription)
-    -> anyhow::Result<CreatedJob>;
+    async fn create(&self, client: &Client, job: &mut LocalJob) -> anyhow::Result<CreatedJob>;
 }
 
 pub struct CreatedJob {
@@ -49,24 +48,20 @@ pub struct PlainJobs;
 
 #[async_trait(?Send)]
 impl Submitter for PlainJobs {
-    async fn preview(&self, job: &mut JobDescription) -> anyhow::Result<ExitCode> {
+    async fn preview(&self, job: &mut LocalJob) -> anyhow::Result<ExitCode> {
         dry_run::print(job).await
     }
 
-    async fn create(
-        &self,
-        client: &Client,
-        job: &mut JobDescription,
-    ) -> anyhow::Result<CreatedJob> {
+    async fn create(&self, client: &Client, job: &mut LocalJob) -> anyhow::Result<CreatedJob> {
         create(client, job).await
     }
 }
 
-pub fn choose<'s>(job: &JobDescription, stored: &'s dyn Submitter) -> &'s dyn Submitter {
+pub fn choose<'s>(job: &LocalJob, stored: &'s dyn Submitter) -> &'s dyn Submitter {
     if job.is_stored { stored } else { &PlainJobs }
 }
 
-async fn create(client: &Client, job: &JobDescription) -> anyhow::Result<CreatedJob> {
+async fn create(client: &Client, job: &LocalJob) -> anyhow::Result<CreatedJob> {
     if job.selects_in_place() {
         await_earlier_stages(client, job).await?;
     }
@@ -93,7 +88,7 @@ async fn create(client: &Client, job: &JobDescription) -> anyhow::Result<Created
 /// Places and sends a job whose tasks have been read.
 pub async fn submit_tasks(
     client: &Client,
-    job: &JobDescription,
+    job: &LocalJob,
     mut task_set: TasksToSubmit,
     resumed: Option<ResumedJob>,
 ) -> anyhow::Result<CreatedJob> {
@@ -200,7 +195,7 @@ impl SentRun {
     pub async fn announce(
         self,
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
         destination: &SubmitDestination,
         receipt: &SubmissionReceipt,
     ) -> CreatedJob {

@@ -9,7 +9,7 @@ use crate::commands::srun::{request, take_input};
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
 use lote_client::Client;
 use lote_jobs::follow::task::task_exit_code;
-use lote_jobs::submit::JobDescription;
+use lote_jobs::submit::LocalJob;
 use lote_jobs::submit::options::getopt::ValueKind::{Maybe, Nothing};
 use lote_jobs::submit::options::getopt::{OptionSpec, ignored, works};
 use lote_jobs::submit::options::slurm::OPTIONS;
@@ -167,18 +167,18 @@ impl InteractiveAllocation {
 
 async fn attach(
     client: &Client,
-    job: &mut JobDescription,
+    job: &mut LocalJob,
     mode: &AttachMode,
     is_verbose: bool,
 ) -> anyhow::Result<ExitCode> {
-    let report = |verb: &str, job: &JobDescription| {
+    let report = |verb: &str, job: &LocalJob| {
         if let Some(number) =
             job.slurm.as_ref().and_then(|slurm| slurm.number.get()).filter(|_| is_verbose)
         {
             errln!("salloc: {verb} job allocation {number}");
         }
     };
-    let on_granted = |job: &JobDescription| report("Granted", job);
+    let on_granted = |job: &LocalJob| report("Granted", job);
 
     let code = match mode {
         AttachMode::Terminal => submit_and_attach(client, &PlainJobs, job, on_granted).await?,

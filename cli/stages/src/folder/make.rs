@@ -18,7 +18,7 @@ use lote_jobs::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
 use lote_jobs::submit::dry_run::print_commands;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_jobs::submit::submitter::submit_tasks;
-use lote_jobs::submit::{JobDescription, job_id_from_name};
+use lote_jobs::submit::{LocalJob, job_id_from_name};
 use lote_reads::journal::Event;
 use lote_terminal::note;
 use lote_terminal::output::{OutputFormat, one_line};
@@ -33,7 +33,7 @@ type Plan = BTreeMap<TaskValues, Reason>;
 /// A stage as its command describes it.
 pub(crate) struct FolderStage {
     pub name: String,
-    pub job: JobDescription,
+    pub job: LocalJob,
     /// `--fresh`: the former files of the tasks that have to run are set aside first.
     pub is_fresh: bool,
     pub is_forced: bool,
@@ -238,7 +238,7 @@ impl Making {
 
         let FolderStage { name, job, .. } = &mut self.stage;
         job.id = Some(pending.id.clone());
-        job.settings.process.journal = Some(pending.journal.as_str().into());
+        job.journal = Some(pending.journal.as_str().into());
         workspace.record.stage_mut(name).job = Some(pending.clone());
         workspace.save()?;
 

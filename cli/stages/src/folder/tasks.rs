@@ -9,7 +9,7 @@ use lote_api::job_control::submission::SubmissionTasks;
 use lote_api::stored_jobs::array_variables;
 use lote_jobs::submit::expansion::selected_files::{EmptySelection, select_local};
 use lote_jobs::submit::options::place_options::TaskVariables;
-use lote_jobs::submit::{JobDescription, TasksToSubmit};
+use lote_jobs::submit::{LocalJob, TasksToSubmit};
 use lote_reads::variables;
 use lote_types::model::files::result_stamp::{Digest, DigestHasher};
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_number};
@@ -31,7 +31,7 @@ impl StageTasks {
     pub fn read(
         workspace: &mut Workspace,
         name: &str,
-        job: &JobDescription,
+        job: &LocalJob,
     ) -> anyhow::Result<StageTasks> {
         let ignored = job.observe.ignored_paths();
         let ignored = ignored.iter().map(|path| workspace.to_record_path(path)).collect();
@@ -85,7 +85,7 @@ impl StageTasks {
     }
 }
 
-fn find_origin(workspace: &Workspace, job: &JobDescription) -> TaskOrigin {
+fn find_origin(workspace: &Workspace, job: &LocalJob) -> TaskOrigin {
     if let Some(pattern) = job.inputs.local_pattern() {
         let selects_folders = job.tasks.lists.each_folder.is_some();
         return TaskOrigin::Selection { pattern: pattern.to_owned(), selects_folders };
@@ -103,7 +103,7 @@ fn find_origin(workspace: &Workspace, job: &JobDescription) -> TaskOrigin {
 fn select_inputs(
     workspace: &Workspace,
     name: &str,
-    job: &JobDescription,
+    job: &LocalJob,
 ) -> anyhow::Result<Option<Vec<String>>> {
     // The stage may have consumed all of its inputs.
     let has_run = !workspace.record.stages[name].tasks.is_empty();
@@ -119,7 +119,7 @@ fn select_inputs(
 }
 
 /// Also returns the digest of the variables that the user has passed by name, which always count.
-fn read_environment(job: &JobDescription, salt: Digest) -> anyhow::Result<(Environment, Digest)> {
+fn read_environment(job: &LocalJob, salt: Digest) -> anyhow::Result<(Environment, Digest)> {
     let TaskVariables { environment: mut values, chosen } = job.place.expected_variables()?;
     if let Some(numbers) = &job.tasks.array {
         let of_array = array_variables::of(numbers.ranges()).into_iter();

@@ -5,14 +5,14 @@ use anyhow::ensure;
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::{Client, error_status};
 use lote_files::result_folder::{self, DeliveryRecord};
-use lote_jobs::submit::JobDescription;
+use lote_jobs::submit::LocalJob;
 use std::collections::BTreeSet;
 
 /// `files` are the job's local inputs and sent files. Refuses a folder that lacks the latest
 /// results of its stage, which the cluster cannot see.
 pub(super) async fn find_stages(
     client: &Client,
-    job: &JobDescription,
+    job: &LocalJob,
     files: impl Iterator<Item = &String>,
 ) -> anyhow::Result<BTreeSet<String>> {
     let mut stages = BTreeSet::new();

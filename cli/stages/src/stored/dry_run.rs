@@ -4,7 +4,7 @@ use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_api::stored_jobs::submitting::PlannedJob;
 use lote_jobs::submit::dry_run::print_commands;
 use lote_jobs::submit::send::warn_about_inputs;
-use lote_jobs::submit::{JobDescription, TasksToSubmit};
+use lote_jobs::submit::{LocalJob, TasksToSubmit};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::parse::parallel_placeholders::fill_plain;
@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 /// Of a stored job that is resumed, prints only the tasks that have to run, each with its reason.
 pub(super) fn print_planned(
-    job: &JobDescription,
+    job: &LocalJob,
     mut task_set: TasksToSubmit,
     planned: PlannedJob,
 ) -> anyhow::Result<ExitCode> {

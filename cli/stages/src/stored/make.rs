@@ -31,14 +31,14 @@ use lote_client::Client;
 use lote_client::common_options::client;
 use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
 use lote_jobs::submit::placement::destination::SubmitDestination;
-use lote_jobs::submit::{JobDescription, TasksToSubmit};
+use lote_jobs::submit::{LocalJob, TasksToSubmit};
 use lote_terminal::note;
 use outcome::MakeOutcome;
 use std::process::ExitCode;
 
 /// `local_folder` is the folder to which the results are delivered.
 pub(crate) async fn run(
-    mut job: JobDescription,
+    mut job: LocalJob,
     local_folder: Option<LocalFolder>,
 ) -> anyhow::Result<ExitCode> {
     let client = client(&job.common)?;
@@ -65,7 +65,7 @@ pub(crate) async fn run(
 
 /// Lets the next plan set aside all results that may be in the way. Returns `false` if the last
 /// plan has done that already.
-fn begin_freeing_names(job: &mut JobDescription) -> bool {
+fn begin_freeing_names(job: &mut LocalJob) -> bool {
     let Some(stage) = &mut job.stage else { return false };
     // All tasks have run once, so the next plan takes only the failed ones.
     stage.is_forced = false;
@@ -82,11 +82,7 @@ struct Stage<'a> {
 impl Stage<'_> {
     /// Returns the problems that forbid the submission. Lets the job adopt its name if the folder
     /// from which it was made is gone.
-    fn check_plan(
-        &self,
-        job: &JobDescription,
-        planned: &mut PlannedJob,
-    ) -> anyhow::Result<StageCheck> {
+    fn check_plan(&self, job: &LocalJob, planned: &mut PlannedJob) -> anyhow::Result<StageCheck> {
         shell_line::check_scripts(job, &planned.selected.environment)?;
         ensure!(
             planned.has_recipe(),
@@ -110,7 +106,7 @@ impl Stage<'_> {
     /// Submits the tasks and waits for them, a second time if old results were in their way.
     async fn run(
         &self,
-        mut job: JobDescription,
+        mut job: LocalJob,
         mut stored: StoredSubmission,
         task_set: TasksToSubmit,
     ) -> anyhow::Result<ExitCode> {
@@ -145,7 +141,7 @@ impl Stage<'_> {
     /// The dry run. It also says why the real command would submit nothing.
     async fn preview(
         &self,
-        job: &JobDescription,
+        job: &LocalJob,
         stored: StoredSubmission,
         task_set: TasksToSubmit,
         name_conflict: Option<Problem>,
@@ -165,7 +161,7 @@ impl Stage<'_> {
         dry_run::print_planned(job, task_set, planned)
     }
 
-    async fn refuse(&self, job: &JobDescription, check: StageCheck) -> anyhow::Result<ExitCode> {
+    async fn refuse(&self, job: &LocalJob, check: StageCheck) -> anyhow::Result<ExitCode> {
         let Mirror { job: id, stage, .. } = &self.mirror;
         let results = stage.folder.as_ref().map(ToString::to_string).unwrap_or_default();
         let outcome = MakeOutcome::refused(id.clone(), results, check);

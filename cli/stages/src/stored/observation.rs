@@ -15,7 +15,7 @@ use lote_api::stored_jobs::recipe::StageId;
 use lote_client::Client;
 use lote_client::local_cluster::data_dir::home_dir;
 use lote_files::snapshot::hash_cache::cache_folder;
-use lote_jobs::submit::JobDescription;
+use lote_jobs::submit::LocalJob;
 use lote_jobs::submit::checks::file_warnings::is_from_submitter;
 use lote_jobs::submit::options::place_options::PlaceArguments;
 use lote_jobs::submit::own_code::{OwnCode, may_be_code};
@@ -53,7 +53,7 @@ pub(super) struct StageObserver {
 impl StageObserver {
     /// Returns `None` unless the job is observed, and has results. Blocks.
     pub fn new(
-        job: &JobDescription,
+        job: &LocalJob,
         place: &PlaceArguments,
         submission: &Submission,
         code: OwnCode,

@@ -33,7 +33,7 @@ use lote_jobs::submit::placement::destination::SubmitDestination;
 use lote_jobs::submit::prepare::PreparedJob;
 use lote_jobs::submit::resume::fetch_next_run;
 use lote_jobs::submit::submitter::{CreatedJob, SentRun};
-use lote_jobs::submit::{JobDescription, TasksToSubmit};
+use lote_jobs::submit::{LocalJob, TasksToSubmit};
 use lote_shared::file_selection::FileSelection;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
@@ -62,7 +62,7 @@ impl PendingJob {
     /// Sends the job's files, and shows its plan.
     pub async fn plan(
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
         stored: StoredSubmission,
         task_set: TasksToSubmit,
     ) -> anyhow::Result<PendingJob> {
@@ -80,7 +80,7 @@ impl PendingJob {
     pub async fn submit(
         self,
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
     ) -> anyhow::Result<(CreatedJob, Option<StageObserver>)> {
         let PendingJob {
             mut planned,
@@ -165,7 +165,7 @@ impl StoredSubmission {
     /// Waits for the earlier stages if the tasks depend on what they store, and reads the tasks.
     pub async fn begin(
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
     ) -> anyhow::Result<(StoredSubmission, TasksToSubmit)> {
         let selection = job.inputs.selection();
         if selection.is_some() || job.resumes {
@@ -194,7 +194,7 @@ impl StoredSubmission {
     /// Like [`StoredSubmission::begin`], for tasks that have been read already.
     pub async fn for_known_tasks(
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
     ) -> anyhow::Result<StoredSubmission> {
         let next_run = match job.resumed_id() {
             Some(id) => fetch_next_run(client, id).await?,
@@ -207,7 +207,7 @@ impl StoredSubmission {
     pub async fn plan(
         self,
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
         task_set: TasksToSubmit,
         destination: &SubmitDestination,
     ) -> anyhow::Result<LocalPlan> {
@@ -284,7 +284,7 @@ impl StoredSubmission {
     async fn fetch_plan(
         &self,
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
         request: PlanRequest,
         locale: Option<&InheritedLocale>,
     ) -> anyhow::Result<PlannedJob> {
@@ -347,7 +347,7 @@ impl StoredSubmission {
 /// For an observed job, compares what its earlier tasks have read.
 async fn check_reads(
     client: &Client,
-    job: &JobDescription,
+    job: &LocalJob,
     destination: &SubmitDestination,
     submission: &Submission,
     local_files: &mut LocalFiles,

@@ -15,10 +15,10 @@ use lote_client::{Client, has_code};
 use lote_files::local_inputs::changes::InputOrigin;
 use lote_files::local_inputs::mirror::{MirrorContents, MirrorUpdate};
 use lote_files::result_folder;
-use lote_jobs::submit::description::ObservedJob;
 use lote_jobs::submit::expansion::selected_files::EmptySelection;
+use lote_jobs::submit::local_job::ObservedJob;
 use lote_jobs::submit::resume::fetch_next_run;
-use lote_jobs::submit::{JobDescription, TasksToSubmit, generate_id};
+use lote_jobs::submit::{LocalJob, TasksToSubmit, generate_id};
 use lote_terminal::note;
 use lote_types::model::JobState;
 use lote_types::spec::stored_job::StoredFolder;
@@ -45,7 +45,7 @@ pub(super) struct Mirror {
 
 impl StoredTasks {
     /// Changes nothing in the cluster. A dry run says what would be uploaded.
-    pub async fn read(client: &Client, job: &mut JobDescription) -> anyhow::Result<StoredTasks> {
+    pub async fn read(client: &Client, job: &mut LocalJob) -> anyhow::Result<StoredTasks> {
         let mut mirror = Mirror::open(client, job).await?;
         let (mut stored, task_set) = match StoredSubmission::begin(client, job).await {
             Err(error) if error.is::<EmptySelection>() => {
@@ -75,7 +75,7 @@ impl StoredTasks {
 
 /// An input that an earlier stage has only set aside is not gone. The cluster knows that of stored
 /// inputs, but not of a local folder.
-fn keep_results_of_removed_inputs(job: &mut JobDescription) {
+fn keep_results_of_removed_inputs(job: &mut LocalJob) {
     if job.prunes
         && let Some(removed) = result_folder::find_removed_results(&job.inputs.local_files)
     {
@@ -89,7 +89,7 @@ fn keep_results_of_removed_inputs(job: &mut JobDescription) {
 
 impl Mirror {
     /// Tells the job what the cluster knows about it.
-    async fn open(client: &Client, job: &mut JobDescription) -> anyhow::Result<Mirror> {
+    async fn open(client: &Client, job: &mut LocalJob) -> anyhow::Result<Mirror> {
         let id = job.id.get_or_insert_with(|| generate_id(job.settings.name.as_deref())).clone();
         let folder = job.store.store_in.as_deref().map(StoredFolder::parse);
         let stage = StageId { job: id.to_ascii_lowercase(), folder };

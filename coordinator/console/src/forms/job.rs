@@ -1,26 +1,29 @@
 //! The form for a new job, which can also start as a copy of an existing job.
 
-use super::new_job::{JobFormData, TaskValues};
-use super::{FormValues, TextField, copy_job, packages, stored_job};
+use super::copy::{OriginalJob, copy_job};
+use super::equivalent_command::{CommandWords, SubmitCommand};
+use super::{FormValues, TextField, job_fields, packages, stored_job};
 use crate::PageRequest;
 use crate::file_storage::results::{BLOBS_MAX, BlobListing, list_stored_blobs};
 use crate::page_url::{PageUrl, link};
+use lote_api::job_control::description::tasks::{
+    ExpandedTasks, JobCommand, TaskDescription, TaskValues,
+};
+use lote_api::job_control::description::{JobDescription, SubmissionContext};
 use lote_api::job_control::submission::{ResultUpload, Submission, warnings};
+use lote_api::stored_jobs::local_facts::form_digest;
 use lote_coordinator::api::batch::lookup;
 use lote_coordinator::api::blob::reserved_containers;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::file_storage::results_container;
-use lote_coordinator::api::native::job_control::submission::specs::ENTRY_VARIABLE;
 use lote_coordinator::api::native::job_control::submission::unmatched_inputs;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::Cluster;
 use lote_shared::file_selection::FileSelection;
-use lote_types::model::{JobId, Resources, TaskResources};
-use lote_types::parse::array_ranges::TaskNumbers;
-use lote_types::parse::duration::Seconds;
-use lote_types::parse::parallel_placeholders::has_placeholder;
-use lote_types::parse::{MemorySize, shell};
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, without_prefix};
+use lote_types::model::JobId;
+use lote_types::model::files::file::FILES_PREFIX;
+use lote_types::spec::process::{ProcessSettings, ProgramKind};
+use lote_types::spec::stored_job::{Observation, STORAGE_PREFIX, StoredFolder};
 use maud::{Markup, html};
 
 const CONTAINER_CHOICES_MAX: usize = 200;
@@ -42,9 +45,15 @@ pub fn initial_values(request: &PageRequest, address: &PageUrl) -> FormValues {
     let mut values = with_default_pool(request);
     values.set("many", "one");
     if let Ok(id) = JobId::new(address.get("like"))
-        && let Some(job) = read_original(request, &mut values, &id)
+        && let Some(original) = read_original(request, &mut values, &id)
     {
-        fill(&mut values, &job);
+        job_fields::fill(&mut values, &original.description);
+        values.set(IS_COPY_FIELD, "on");
+        values.set("starts_like", &original.id);
+        if let Some(id) = original.resumed_id() {
+            values.set("id", id);
+            values.set("resume", "on");
+        }
     }
     values
 }
@@ -54,14 +63,18 @@ fn read_original(
     request: &PageRequest,
     values: &mut FormValues,
     id: &JobId,
-) -> Option<JobFormData> {
+) -> Option<OriginalJob> {
     match copy_job(request, id) {
-        Ok(Ok(job)) => {
-            if let Some(copied) = &job.copied {
-                values.set("kept", shell::quote_for_terminal(&copied.options()));
-                values.set("left_out", copied.left_out_note().unwrap_or_default());
-            }
-            return Some(job);
+        Ok(Ok(original)) => {
+            let mut options = CommandWords::default();
+            options.add_other_settings(&original.description.settings);
+            options.0.extend(original.is_unobserved.then(|| "--no-observe".to_owned()));
+
+            let has_script = original.description.tasks.command == JobCommand::Script;
+            values.set("kept", options.text());
+            values.set("left_out", original.left_out_note().unwrap_or_default());
+            values.set("has_script", if has_script { "yes" } else { "" });
+            return Some(original);
         }
         Ok(Err(obstacle)) => values.add_error("", obstacle.text()),
         Err(error) => values.add_error("", error.text()),
@@ -69,194 +82,90 @@ fn read_original(
     None
 }
 
-/// Fills the form's fields from a job.
-fn fill(values: &mut FormValues, job: &JobFormData) {
-    let TaskResources { resources, limits, .. } = &job.request;
-    let optional = |number: i64, default: i64| {
-        if number == default { String::new() } else { number.to_string() }
+/// The command that does what "Run again" does without changes.
+pub fn command_of_copy(original: &OriginalJob) -> String {
+    let command = SubmitCommand {
+        description: &original.description,
+        id: original.resumed_id().unwrap_or_default(),
+        resumes: original.resumed_id().is_some(),
+        process: &original.process,
+        is_unobserved: original.is_unobserved,
     };
-
-    values.set(IS_COPY_FIELD, "on");
-    values.set("pool", &job.pool);
-    if let Some(copied) = &job.copied {
-        values.set("starts_like", &copied.job);
-    }
-    values.set("command", job.typed_command());
-
-    match &job.task_values {
-        TaskValues::One => values.set("many", "one"),
-        TaskValues::Numbers(numbers) => {
-            values.set("many", "numbers");
-            values.set("numbers", numbers);
-        }
-        TaskValues::Lines(lines) => {
-            values.set("many", "lines");
-            values.set("lines", lines.join("\n"));
-        }
-    }
-
-    if let Some(each) = &job.each {
-        values.set("many", "files");
-        values.set("from", format!("{STORAGE_PREFIX}{each}"));
-    }
-    if job.resumes {
-        values.set("id", &job.id);
-        values.set("resume", "on");
-    }
-
-    values.set("cores", optional(resources.cores.into(), 0));
-    values.set("gpus", optional(resources.gpus.into(), 0));
-    if resources.memory_mib > 0 {
-        values.set("memory", format!("{}M", resources.memory_mib));
-    }
-    values.set("needs", limits.join(","));
-    values.set("slots", optional(job.slots.into(), 1));
-    values.set("retries", optional(job.retries.into(), 0));
-    values.set("priority", optional(job.priority.into(), 0));
-    values.set("max_parallel", job.max_parallel.map_or_else(String::new, |max| max.to_string()));
-    values.set(
-        "time_limit",
-        job.limit_s.map_or_else(String::new, |seconds| Seconds(seconds).to_string()),
-    );
-
-    packages::fill(values, &job.packages);
-    values.set("inputs", join_paths(&job.inputs));
-    values.set("store", join_paths(&job.stores.0));
-    values.set("store_in", &job.stores.1);
-    let pairs: Vec<String> =
-        job.variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    values.set("variables", pairs.join("\n"));
+    command.text()
 }
 
-/// Parses the form, and records an error for each invalid field.
-pub fn parse(values: &mut FormValues) -> JobFormData {
-    let mut job = parse_common_fields(values);
-    job.id = values.get("id").to_owned();
+/// The job that the form's input asks for, as far as that is valid.
+pub struct FilledForm {
+    description: JobDescription,
+    /// `None` if the command or its values are refused.
+    expanded: Option<ExpandedTasks>,
+    /// Empty if an id is to be generated.
+    id: String,
+    /// Whether only those tasks run whose results are missing or outdated.
+    resumes: bool,
+    process: ProcessSettings,
+    is_unobserved: bool,
+}
 
-    job.task_values = match values.get("many") {
-        "numbers" => {
-            values.require("numbers", "Enter the numbers, for example 1-100");
-            values.parse::<TaskNumbers>("numbers");
-            TaskValues::Numbers(values.get("numbers").to_owned())
+impl FilledForm {
+    /// Also reads what the form only names: the original of a copy, and a container's files.
+    pub fn read(request: &PageRequest, values: &mut FormValues) -> FilledForm {
+        let original = values.parse::<String>("starts_like").and_then(|text| {
+            let id = JobId::new(&text);
+            let id = id.map_err(|error| values.add_error("starts_like", error.to_string())).ok()?;
+            read_original(request, values, &id)
+        });
+
+        let mut description =
+            job_fields::parse(values, original.as_ref().map(|job| &job.description));
+        let tasks = &mut description.tasks;
+        list_files(request, values, tasks);
+
+        let id = values.get("id").to_owned();
+        let resumes = !values.get("resume").is_empty();
+        if resumes && (id.is_empty() || !tasks.is_stored) {
+            let reason = "to resume a job, enter its id, and give its files as lote: paths";
+            values.add_error("id", reason);
+        } else if resumes {
+            stored_job::keep_recorded_shell(request, &id, tasks);
         }
-        // Only require the container's name here: `list_files` lists its files later.
-        "files" => {
-            let from = values.require("from", "Enter a storage container");
-            job.each = (!from.is_empty()).then(|| without_prefix(&from).to_owned());
-            TaskValues::One
+        let expanded = tasks.expand().map_err(|reason| values.add_error("command", reason)).ok();
+
+        let is_unobserved = tasks.is_stored && original.iter().any(|job| job.is_unobserved);
+        let mut process = original.map(|job| job.process).unwrap_or_default();
+        if process.start.is_script() && tasks.command != JobCommand::Script {
+            process.start = ProgramKind::Command;
+            process.text = None;
         }
-        "lines" => {
-            values.require("lines", "Enter one line for each task");
-
-            // Without a `{}` placeholder, a program gets the line as its last argument, but a shell
-            // script would never see the line.
-            let command = values.get("command");
-            if shell::needs_shell(command)
-                && !has_placeholder(command)
-                && !has_placeholder(values.get("variables"))
-                && !command.contains(ENTRY_VARIABLE)
-            {
-                values.add_error(
-                    "command",
-                    "write {} in the command where each line should be inserted",
-                );
-            }
-
-            let lines = values.get("lines").lines().map(str::trim).filter(|line| !line.is_empty());
-            TaskValues::Lines(lines.map(str::to_owned).collect())
-        }
-        _ => TaskValues::One,
-    };
-
-    job.inputs = split_paths(values.get("inputs"));
-    job.stores = (split_paths(values.get("store")), values.get("store_in").to_owned());
-    job.max_parallel = u32::try_from(values.number("max_parallel", 1..=i32::MAX.into(), 0))
-        .ok()
-        .filter(|max| *max > 0);
-
-    job.resumes = !values.get("resume").is_empty();
-    if job.resumes && (job.id.is_empty() || !job.is_stored_job()) {
-        values.add_error("id", "to resume a job, enter its id, and give its files as lote: paths");
+        FilledForm { description, expanded, id, resumes, process, is_unobserved }
     }
-    job
-}
 
-/// Splits a field at its commas, except between double quotes.
-fn split_paths(field: &str) -> Vec<String> {
-    let mut is_quoted = false;
-    let paths = field.split(|letter| {
-        is_quoted ^= letter == '"';
-        letter == ',' && !is_quoted
-    });
-
-    let unquote = |path: &str| {
-        let inside = path.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-        inside.unwrap_or(path).to_owned()
-    };
-    paths.map(str::trim).filter(|path| !path.is_empty()).map(unquote).collect()
-}
-
-fn join_paths(paths: &[String]) -> String {
-    let quote =
-        |path: &String| if path.contains(',') { format!("\"{path}\"") } else { path.clone() };
-    Vec::from_iter(paths.iter().map(quote)).join(", ")
-}
-
-fn parse_resources(values: &mut FormValues) -> TaskResources {
-    let cores = values.number("cores", 1..=65_536, 0);
-    let gpus = values.number("gpus", 1..=65_536, 0);
-    let memory: Option<MemorySize> = values.parse("memory");
-    let needs = values.get("needs").split(',').map(str::trim).filter(|limit| !limit.is_empty());
-
-    TaskResources {
-        resources: Resources {
-            cores: u32::try_from(cores).unwrap_or(0),
-            memory_mib: memory.map_or(0, MemorySize::mib),
-            gpus: u32::try_from(gpus).unwrap_or(0),
-        },
-        limits: needs.map(str::to_owned).collect(),
-        ..TaskResources::default()
+    pub fn command(&self) -> String {
+        let command = SubmitCommand {
+            description: &self.description,
+            id: &self.id,
+            resumes: self.resumes,
+            process: &self.process,
+            is_unobserved: self.is_unobserved,
+        };
+        command.text()
     }
 }
 
-/// Parses the fields that the schedule form shares: the command, and where and how it runs.
-pub fn parse_common_fields(values: &mut FormValues) -> JobFormData {
-    let command = values.require("command", "Enter a command").replace("\r\n", "\n");
-    // Unlike a node, a terminal drops a comment.
-    let words = shell_words::split(&shell::command_line(&command)).ok();
-    if words.is_none() {
-        values.add_error("command", "the command has an unclosed quote");
-    } else if !command.is_empty() && words.as_ref().is_some_and(Vec::is_empty) {
-        values.add_error("command", "Enter a command");
-    }
+/// What the console knows about a submission of these tasks by itself.
+pub fn new_context(expanded: &ExpandedTasks) -> SubmissionContext {
+    let environment = expanded.templates.variables.clone();
+    let variables = environment.iter().map(|variable| (&variable.name, &variable.value));
+    // Fingerprints leave out the files that were sent with a job, which a copy reuses.
+    let inputs = &expanded.templates.files.inputs;
+    let mut sent = inputs.iter().filter(|input| input.starts_with(FILES_PREFIX));
 
-    let mut variables = Vec::new();
-    let lines = values.get_untrimmed("variables").to_owned();
-    for line in lines.lines().filter(|line| !line.trim().is_empty()) {
-        match line.split_once('=') {
-            Some((name, _)) if name.trim().contains(char::is_whitespace) => {
-                let reason = format!("`{}` is not a valid variable name", name.trim());
-                values.add_error("variables", reason);
-            }
-            Some((name, value)) if !name.trim().is_empty() => {
-                variables.push((name.trim().to_owned(), value.to_owned()));
-            }
-            _ => values.add_error("variables", format!("`{line}` is not of the form NAME=VALUE")),
-        }
-    }
-
-    let limit: Option<Seconds> = values.parse("time_limit");
-    JobFormData {
-        pool: values.require("pool", "Enter a pool; it does not have to exist yet"),
-        words: words.unwrap_or_default(),
-        priority: i16::try_from(values.number("priority", -1_000..=1_000, 0)).unwrap_or(0),
-        slots: u16::try_from(values.number("slots", 1..=u16::MAX.into(), 1)).unwrap_or(1),
-        retries: i32::try_from(values.number("retries", -1..=i32::MAX.into(), 0)).unwrap_or(0),
-        limit_s: limit.map(|Seconds(seconds)| seconds),
-        variables,
-        packages: packages::parse(values),
-        request: parse_resources(values),
-        ..JobFormData::default()
+    SubmissionContext {
+        key: uuid::Uuid::new_v4().simple().to_string(),
+        digest: form_digest(variables, sent.clone()),
+        sent: sent.next().cloned(),
+        environment,
+        ..SubmissionContext::default()
     }
 }
 
@@ -283,42 +192,10 @@ fn readable_containers(request: &PageRequest) -> Vec<String> {
     names.into_iter().filter(is_offered).map(|name| format!("{STORAGE_PREFIX}{name}/")).collect()
 }
 
-/// Adds what the form only names: copied settings, and a container's files. Checks the
-/// placeholders, and prevents the shell from running lines as commands.
-pub fn expand(request: &PageRequest, values: &mut FormValues, job: &mut JobFormData) {
-    match JobId::new(values.get("starts_like")) {
-        Ok(id) => {
-            if let Some(copied) = read_original(request, values, &id).and_then(|job| job.copied) {
-                job.base_on(copied);
-            }
-        }
-        Err(_) if values.get("starts_like").is_empty() => {}
-        Err(error) => values.add_error("starts_like", error.to_string()),
-    }
-
-    list_files(request, values, job);
-    prepare_templates(values, job);
-}
-
-fn prepare_templates(values: &mut FormValues, job: &mut JobFormData) {
-    if let Err(reason) = job.prepare_templates(shell::needs_shell(values.get("command"))) {
-        values.add_error("command", reason);
-    }
-}
-
-/// What the form makes of a job that it shows, if the user changes nothing; `None` if it refuses.
-pub(super) fn read_back(job: &JobFormData) -> Option<JobFormData> {
-    let mut values = FormValues::default();
-    fill(&mut values, job);
-
-    let mut copy = parse(&mut values);
-    prepare_templates(&mut values, &mut copy);
-    values.is_valid().then_some(copy)
-}
-
-/// Adds one task per file of a container, if the user chose that option.
-fn list_files(request: &PageRequest, values: &mut FormValues, job: &mut JobFormData) {
-    let Some(selection) = job.each.as_deref().map(FileSelection::parse) else { return };
+/// Gives the job a task for each file of a container, if the user chose that option.
+fn list_files(request: &PageRequest, values: &mut FormValues, tasks: &mut TaskDescription) {
+    let Some(source) = &tasks.selection else { return };
+    let selection = FileSelection::parse(&source.path);
     let from = values.get("from");
 
     let BlobListing { blobs, is_cut } =
@@ -337,16 +214,20 @@ fn list_files(request: &PageRequest, values: &mut FormValues, job: &mut JobFormD
     };
 
     let names = names.map_err(|reason| values.add_error("from", reason));
-    job.task_values = TaskValues::Lines(names.unwrap_or_default());
+    tasks.values = TaskValues::of_lines(names.unwrap_or_default());
     values.warnings.extend(case_warning);
 }
 
 /// Renders the fields for the command, the pool and the applications.
 pub fn command_fields(request: &PageRequest, values: &FormValues) -> Markup {
+    let hint = match values.get("has_script") {
+        "" => "As you would type it in bash; several lines run as a script",
+        _ => "Leave this empty to run the original job's script; a command replaces the script",
+    };
     let command = TextField {
         name: "command",
         label: "Command",
-        hint: "As you would type it in a terminal; several lines run as a script",
+        hint,
         rows: Some(4),
         ..TextField::default()
     };
@@ -435,8 +316,7 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             (field(
                 "starts_like",
                 "Based on job",
-                "Reuses that job's folder, standard input and script; the command's arguments are \
-                 passed to the script",
+                "Reuses that job's folder, standard input and script",
             ))
             @if !values.get("kept").is_empty() {
                 p.note { "It also keeps that job's options " code { (values.get("kept")) } }
@@ -505,24 +385,25 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
     }
 }
 
-/// Returns the destination of the tasks' results, and creates its container if needed.
+/// Returns the destination of the tasks' results, and creates its container if needed. `patterns`
+/// have their final form.
 async fn prepare_store(
     request: &PageRequest,
     values: &mut FormValues,
-    job: &JobFormData,
+    tasks: &TaskDescription,
+    patterns: &[String],
     id: &str,
 ) -> Option<(ResultUpload, StoredFolder)> {
-    let (patterns, typed) = &job.stores;
     if patterns.is_empty() {
-        if !typed.is_empty() {
+        if tasks.store_in.is_some() {
             values.add_error("store", "name the results to keep, or clear their container");
         }
         return None;
     }
 
-    let named = (!typed.is_empty()).then(|| StoredFolder::parse(typed));
+    let named = tasks.store_in.as_deref().map(StoredFolder::parse);
     if let Some(folder) = named.as_ref().filter(|folder| !folder.prefix.is_empty())
-        && !job.is_stored_job()
+        && !tasks.is_stored
     {
         values.add_error("store_in", format!("to store results in a folder, write {folder}"));
         return None;
@@ -542,10 +423,9 @@ pub async fn create(
     request: &PageRequest,
     values: &mut FormValues,
 ) -> Result<Option<String>, Error> {
-    let mut job = parse(values);
-    expand(request, values, &mut job);
-
-    let id = match job.id.as_str() {
+    let FilledForm { description, expanded, id, resumes, process, is_unobserved } =
+        FilledForm::read(request, values);
+    let id = match id.as_str() {
         "" => format!("job-{}", &uuid::Uuid::new_v4().simple().to_string()[..8]),
         id => id.to_owned(),
     };
@@ -553,34 +433,29 @@ pub async fn create(
     // Refuse a used id before the container for the results is created.
     let account = request.visitor.caller.account;
     let is_used = |cluster: &Cluster| lookup::job_key(cluster, account, &id).is_ok();
-    if !job.resumes && request.console.api.engine.read(is_used) {
+    if !resumes && request.console.api.engine.read(is_used) {
         return Err(Code::JobExists.into());
     }
 
-    let stores =
-        if values.is_valid() { prepare_store(request, values, &job, &id).await } else { None };
-    let (stores, folder) = stores.unzip();
-    let mut new_submission = match job.submission(&id, stores) {
-        Ok(new_submission) if values.is_valid() => {
-            Submission { key: uuid::Uuid::new_v4().simple().to_string(), ..new_submission }
-        }
-        Ok(_) => return Ok(None),
-        Err(reason) => {
-            if values.is_valid() {
-                values.add_error("numbers", reason);
-            }
-            return Ok(None);
-        }
-    };
+    let Some(expanded) = expanded.filter(|_| values.is_valid()) else { return Ok(None) };
+    let patterns = &expanded.templates.files.patterns;
+    let store = prepare_store(request, values, &description.tasks, patterns, &id).await;
+    if !values.is_valid() {
+        return Ok(None);
+    }
 
-    let code = new_submission.command.join("\n");
-    values.warnings.extend(warnings::unused_versions(&new_submission.packages, &code));
+    let observation = (!is_unobserved).then(Observation::default);
+    let context =
+        SubmissionContext { id: id.clone(), process, store, observation, ..new_context(&expanded) };
+    let submission = description.submission(expanded, context);
 
-    let is_submitted = if job.is_stored_job() {
-        new_submission.stored = Some(job.stored_job(folder));
-        stored_job::submit(request, values, new_submission, &job).await
+    let code = submission.command.join("\n");
+    values.warnings.extend(warnings::unused_versions(&submission.packages, &code));
+
+    let is_submitted = if description.tasks.is_stored {
+        stored_job::submit(request, values, submission, resumes).await
     } else {
-        submit_plain(request, values, new_submission).await
+        submit_plain(request, values, submission).await
     };
 
     // The job may still be created. With the same id, another click cannot make a second one.
@@ -605,23 +480,4 @@ async fn submit_plain(
 
     stored_job::send(request, submission).await?;
     Ok(true)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_path_with_a_comma_stands_in_quotes() {
-        let paths = ["lote:a/1,2.txt", "b c"].map(str::to_owned);
-        assert_eq!(split_paths(" \"lote:a/1,2.txt\" ,b c,"), paths);
-        assert_eq!(split_paths(&join_paths(&paths)), paths);
-    }
-
-    #[test]
-    fn a_comment_is_no_argument() {
-        let mut values = FormValues::default();
-        values.set("command", "echo a#b '#c' # it's a comment");
-        assert_eq!(parse_common_fields(&mut values).words, ["echo", "a#b", "#c"]);
-    }
 }

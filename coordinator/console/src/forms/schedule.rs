@@ -1,15 +1,15 @@
 //! The form for a schedule whose jobs run one command each.
 
-use super::{FormValues, TextField, job};
+use super::equivalent_command::CommandWords;
+use super::{FormValues, TextField, job, job_fields};
 use crate::PageRequest;
 use crate::page_url::link;
 use lote_api::job_control::schedule::{ScheduleSubmission, ScheduleTimes};
-use lote_api::job_control::submission::Submission;
 use lote_coordinator::api::error::Error;
 use lote_coordinator::api::native::job_control::submission::schedule;
 use lote_types::model::Timestamp;
 use lote_types::parse::duration::Seconds;
-use lote_types::parse::{shell, timestamp};
+use lote_types::parse::timestamp;
 use maud::{Markup, html};
 
 /// The fields for times, each with its option of `lote schedule create`.
@@ -88,40 +88,33 @@ fn parse_time(values: &mut FormValues, name: &'static str, now: Timestamp) -> Op
 }
 
 pub fn command(values: &mut FormValues, now: Timestamp) -> String {
-    let job = job::parse_common_fields(values);
+    let job = job_fields::parse_common(values, None);
     parse_times(values, now);
 
-    let mut words = ["lote", "schedule", "create"].map(str::to_owned).to_vec();
-    words.push(values.require("id", "Enter a name"));
+    let mut words = CommandWords(["lote", "schedule", "create"].map(str::to_owned).into());
+    words.0.push(values.require("id", "Enter a name"));
     for (name, option) in TIME_OPTIONS {
-        if !values.get(name).is_empty() {
-            words.extend([option.to_owned(), values.get(name).to_owned()]);
-        }
+        words.add(option, Some(values.get(name)).filter(|time| !time.is_empty()));
     }
 
-    words.extend(job.options());
-    words.push("--".to_owned());
-    words.extend(job.words);
-    shell::quote_for_terminal(&words)
+    words.add_pool(&job.settings);
+    words.add_field_options(&job);
+    words.add_command(&job.tasks.command, Vec::new());
+    words.text()
 }
 
 pub async fn create(
     request: &PageRequest,
     values: &mut FormValues,
 ) -> Result<Option<String>, Error> {
-    let job = job::parse_common_fields(values);
+    let description = job_fields::parse_common(values, None);
     let id = values.require("id", "Enter a name");
     let times = parse_times(values, (request.console.api.clock)());
-    if !values.is_valid() {
-        return Ok(None);
-    }
+    let expanded = description.tasks.expand().map_err(|reason| values.add_error("command", reason));
+    let Some(expanded) = expanded.ok().filter(|_| values.is_valid()) else { return Ok(None) };
 
-    // `submission` cannot fail here: it only rejects invalid task numbers, and a schedule's job has
-    // a single task.
-    let job = Submission {
-        key: uuid::Uuid::new_v4().simple().to_string(),
-        ..job.submission("", None).unwrap_or_default()
-    };
+    let context = job::new_context(&expanded);
+    let job = description.submission(expanded, context);
     let submission = ScheduleSubmission { id, times, replaces: false, job };
 
     schedule::submit(&request.console.api, &request.visitor.caller, &submission, None).await?;

@@ -3,8 +3,8 @@
 
 use super::FormValues;
 use super::job::IS_COPY_FIELD;
-use super::new_job::JobFormData;
 use crate::PageRequest;
+use lote_api::job_control::description::tasks::{JobCommand, Shell, TaskDescription};
 use lote_api::job_control::submission::{Submission, SubmissionReceipt, warnings};
 use lote_api::stored_jobs::array_variables;
 use lote_api::stored_jobs::local_facts::is_inherited_variable;
@@ -23,9 +23,11 @@ use lote_coordinator::api::native::task_details::task_table;
 use lote_coordinator::api::retries;
 use lote_coordinator::chunks::storage::FileStorage;
 use lote_core::state::{Action, Precondition};
+use lote_sweeps::quoting;
 use lote_types::model::files::result_stamp::{DigestHasher, Fingerprint};
 use lote_types::model::{AFTER_VARIABLE, EnvironmentSetting, FILES_METADATA, JobId, TaskId};
-use lote_types::spec::stored_job::{Observation, StoredFolder};
+use lote_types::parse::shell;
+use lote_types::spec::stored_job::StoredFolder;
 use lote_types::spec::{JobSpec, TaskSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +42,7 @@ pub(super) async fn submit(
     request: &PageRequest,
     values: &mut FormValues,
     mut submission: Submission,
-    form: &JobFormData,
+    resumes: bool,
 ) -> Result<bool, Error> {
     if let Err(reason) = checks::check(&submission) {
         values.add_error("", reason);
@@ -48,15 +50,6 @@ pub(super) async fn submit(
     }
 
     let cluster = OwnCluster::new(request);
-    let is_unobserved = form.copied.as_ref().is_some_and(|copied| copied.is_unobserved);
-    if let Some(stored) = &mut submission.stored
-        && submission.image.is_none()
-        && !is_unobserved
-    {
-        stored.observation = Some(Observation::default());
-    }
-
-    let resumes = form.resumes;
     let next_run = if resumes { cluster.next_run(&submission.id).await? } else { None };
     if next_run.is_some()
         && let Some((job, task)) = cluster.last_submission(&submission.id)?
@@ -108,6 +101,38 @@ pub(super) async fn send(
     submission: Submission,
 ) -> Result<SubmissionReceipt, Error> {
     OwnCluster::new(request).submit(submission).await
+}
+
+/// Lets a line resume a job that ran it with `/bin/sh`, as the form did up to version 19. Other
+/// words would give its tasks other fingerprints, and all of them would run again.
+pub(super) fn keep_recorded_shell(request: &PageRequest, id: &str, tasks: &mut TaskDescription) {
+    let recorded = request.console.api.engine.read(|cluster| {
+        let job = cluster.job_by_id(request.visitor.caller.account, &JobId::new(id).ok()?)?;
+        let stored = retries::parts(cluster, job.key).next_back()?.spec.stored.as_ref()?;
+        Some((stored.command.clone(), stored.has_pipefail))
+    });
+
+    if let Some((recorded, has_pipefail)) = recorded
+        && let Some(earlier) = with_recorded_words(tasks, &recorded)
+    {
+        *tasks = TaskDescription { has_pipefail, ..earlier };
+    }
+}
+
+/// Returns `None` unless the `recorded` command runs the same line, and can take all values.
+fn with_recorded_words(tasks: &TaskDescription, recorded: &[String]) -> Option<TaskDescription> {
+    let JobCommand::Line { line, .. } = &tasks.command else { return None };
+    if recorded.first()? != "/bin/sh" {
+        return None;
+    }
+
+    let mut words = Shell::Posix.command(line);
+    if quoting::without_arguments(&shell::join(recorded)) == Some(shell::join(&words)) {
+        words = recorded.to_vec();
+    }
+
+    let earlier = TaskDescription { command: JobCommand::Words(words), ..tasks.clone() };
+    (earlier.expand().ok()?.templates.command == recorded).then_some(earlier)
 }
 
 fn rerun_warning(unknown: &str) -> String {
@@ -309,17 +334,45 @@ impl StoredJobCluster for OwnCluster<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::forms::job::new_context;
+    use lote_api::job_control::description::tasks::TaskValues;
+    use lote_api::job_control::description::{JobDescription, SubmissionContext};
     use lote_coordinator::api::native::job_control::submission::specs::SubmissionSpecs;
     use lote_coordinator::auth::rights::Principal;
 
     fn submission_with(names: &[&str]) -> Submission {
-        let form = JobFormData {
-            pool: "p".to_owned(),
-            words: vec!["x".to_owned()],
-            variables: names.iter().map(|name| ((*name).to_owned(), "5".to_owned())).collect(),
-            ..JobFormData::default()
-        };
-        Submission { stored: Some(form.stored_job(None)), ..form.submission("j", None).unwrap() }
+        let variable =
+            |name: &&str| EnvironmentSetting { name: (*name).to_owned(), value: "5".to_owned() };
+        let mut job = JobDescription::default();
+        job.settings.pool = "p".to_owned();
+        job.tasks.command = JobCommand::Words(vec!["x".to_owned()]);
+        job.tasks.variables = names.iter().map(variable).collect();
+        job.tasks.is_stored = true;
+
+        let expanded = job.tasks.expand().unwrap();
+        let context = SubmissionContext { id: "j".to_owned(), ..new_context(&expanded) };
+        job.submission(expanded, context)
+    }
+
+    #[test]
+    fn a_line_keeps_the_words_that_version_19_has_recorded() {
+        let with_arguments = r#"/bin/sh -c 'value_1=$1; shift; wc "${value_1}" >out' sh {}"#;
+        for (recorded, value, is_kept) in [
+            ("/bin/sh -c 'wc {} >out'", "a", true),
+            ("/bin/sh -c 'wc {} >out'", "a b", false),
+            ("/bin/sh -c 'wc -l {} >out'", "a", false),
+            (with_arguments, "a b", true),
+        ] {
+            let tasks = TaskDescription {
+                command: JobCommand::Line { shell: Shell::Bash, line: "wc {} >out".to_owned() },
+                values: TaskValues::of_lines([value.to_owned()]),
+                ..TaskDescription::default()
+            };
+            let recorded = shell::split(recorded).unwrap();
+
+            let kept = with_recorded_words(&tasks, &recorded).map(|tasks| tasks.command.words());
+            assert_eq!(kept, is_kept.then_some(recorded));
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::{job_labels, pipeline_graph};
 use crate::PageRequest;
 use crate::file_storage::results;
 use crate::format::{self, DisplayState, count, timestamp};
-use crate::forms::copy_job;
+use crate::forms::{NotCopyable, copy_job};
 use crate::job_control::job_resources;
 use crate::job_control::retry;
 use crate::job_control::retry::Retryable;
@@ -42,7 +42,8 @@ struct JobPageContext<'a> {
     retryable: Retryable,
     /// Whether the page shows the job's only task instead of a table.
     is_single: bool,
-    can_be_copied: bool,
+    /// Whether the visitor can run the job again; `None` if the visitor can start no job.
+    copy: Option<Result<(), NotCopyable>>,
 }
 
 pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<HtmlPage> {
@@ -63,7 +64,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     job_charts::refresh_strips(&request.console, &[key]).await;
     let outlook = PageForecast::new(request, now);
     let retryable = Retryable::for_job(request, &name);
-    let can_be_copied = request.may_add() && matches!(copy_job(request, &id), Ok(Ok(_)));
+    let copy = if request.may_add() { copy_job(request, &id).ok() } else { None };
+    let copy = copy.map(|original| original.map(drop));
     let only_task = OnlyTask::for_job(request, key);
     let overview_html =
         job_overview::render(&job_overview::read(request, key), only_task.is_some());
@@ -83,7 +85,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
                 job,
                 outlook: &outlook,
                 retryable,
-                can_be_copied,
+                copy,
                 is_single: single.is_some(),
             }))
         })
@@ -271,7 +273,7 @@ impl JobPageContext<'_> {
                             &action("end", Some("Cancel the job and its running tasks?")),
                         ))
                     }
-                    @if self.can_be_copied {
+                    @if self.copy == Some(Ok(())) {
                         a.button href=(format!("{}?like={}", link(&["new", "job"]), encode(id))) {
                             "Run again with changes"
                         }
@@ -284,6 +286,7 @@ impl JobPageContext<'_> {
             @if failed > 0 && self.retryable == Retryable::None && !is_deleting {
                 (retry::render_command_hint(request, &format!("@{}", job.key.0)))
             }
+            @if let Some(Err(obstacle)) = self.copy { p.note data-no-copy { (obstacle.text()) } }
             nav.tabs aria-label="Views of the job" {
                 (tab("", if self.is_single { "Overview" } else { "Tasks" }))
                 (tab("results", "Results"))

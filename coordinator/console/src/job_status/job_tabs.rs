@@ -3,7 +3,7 @@
 use super::specs::{self, SpecRedaction};
 use crate::PageRequest;
 use crate::format::{state, timestamp};
-use crate::forms::copy_job;
+use crate::forms::{command_of_copy, copy_job};
 use crate::page_url::link;
 use crate::task_details::task_inputs;
 use lote_api::wording;
@@ -120,12 +120,13 @@ pub async fn settings(request: &PageRequest, job: &JobId) -> Markup {
     html! {
         @if let Some(copy) = copy {
             h2 { "Command to submit it again" }
-            @match copy.map(|job| (job.command(), job.copied)) {
+            @match copy {
                 Err(obstacle) => { p { (obstacle.text()) } }
-                Ok((command, copied)) => {
+                Ok(original) => {
+                    @let command = command_of_copy(&original);
                     pre tabindex="0" { (redaction.redact(&command)) }
                     button type="button" data-copy=(command) { "Copy" }
-                    @if let Some(note) = copied.and_then(|copied| copied.left_out_note()) {
+                    @if let Some(note) = original.left_out_note() {
                         p.note { (note) }
                     }
                 }

@@ -312,6 +312,7 @@ fn reset_job(job: &mut JobSpec) {
         is_partial,
         is_resumed,
         met_dependencies,
+        description,
         failure_limit,
         others,
         // `SpecCopier::job_spec` decides about these.
@@ -354,6 +355,7 @@ fn reset_job(job: &mut JobSpec) {
     *is_partial = false;
     *is_resumed = false;
     *met_dependencies = None;
+    *description = None;
     *failure_limit = failure_limit.map(|limit| FailureLimit::new(limit.max));
     others.set("enableAt", Value::Null);
 }

@@ -368,6 +368,8 @@ impl Submission {
         let count = parts.len();
         let ids = self.resumes.as_mut().map(|resume| std::mem::take(&mut resume.ids));
         let mut ids = ids.unwrap_or_default().into_iter();
+        // Only the first request creates the job.
+        let mut description = self.process.description.take();
         parts.into_iter().enumerate().map(move |(index, tasks)| Submission {
             key: format!("{}-{index}", self.key),
             continues: index > 0,
@@ -377,6 +379,7 @@ impl Submission {
                 ..resume
             }),
             tasks,
+            process: ProcessSettings { description: description.take(), ..self.process.clone() },
             ..self.clone()
         })
     }

@@ -1,6 +1,5 @@
 use super::*;
 use crate::value_rules::ValueRules;
-use lote_types::parse::parallel_placeholders::SweepList;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -8,26 +7,20 @@ use std::process::Command;
 
 const VALUE: &str = "in/it's  $0; echo \"*\".csv";
 
-/// Runs the script with [`VALUE`] in a real shell, in both forms, and returns its output.
+/// Runs the script with [`VALUE`] in a real shell, and returns its output.
 fn written(script: &str) -> String {
-    let values = vec![VALUE.to_owned()];
-    let command = with_arguments(script, &values).unwrap();
-    let list = SweepList { command, entries: vec![values], appends_values: true };
-    let words = list.entries().next().unwrap().command;
-    let output = Command::new("bash").args(&words[1..]).output().unwrap();
-
-    let line = ShellLine::parse(script).fill(&list.entries[0], 1);
-    assert_eq!(Command::new("bash").args(["-c", &line]).output().unwrap(), output, "{line}");
+    let line = ShellLine::parse(script).fill(&[VALUE.to_owned()], 1);
+    let output = Command::new("bash").args(["-c", &line]).output().unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
-fn a_script_is_shown_as_it_was_typed() {
-    let script = "convert {} -label 'of {/}' $'{}\\n' \"out/{.}.png\" > log";
-    let typed = ["/bin/sh", "-c", script].map(str::to_owned);
-    let rewritten = with_arguments(script, &[VALUE.to_owned()]).unwrap();
+fn a_script_of_version_19_is_shown_as_it_was_typed() {
+    let script = "value_1=$1; shift; value_2=$1; shift; cp \"${value_1}\" \"out/${value_2}.png\"";
+    let stored = ["/bin/sh", "-c", script, "sh", "{}", "{.}"].map(str::to_owned);
+    let typed = ["/bin/sh", "-c", "cp {} \"out/{.}.png\""].map(str::to_owned);
 
-    assert_eq!(without_arguments(&shell::join(&rewritten)), Some(shell::join(&typed)));
+    assert_eq!(without_arguments(&shell::join(&stored)), Some(shell::join(&typed)));
     assert_eq!(without_arguments("/bin/sh -c 'echo $1' sh {}"), None);
 }
 
@@ -58,12 +51,6 @@ fn a_value_stays_one_word_wherever_its_placeholder_stands() {
     assert_eq!(written("printf %s, {//} {#}"), "in,1,");
     assert_eq!(written("printf %s, '{{3}}' {{{//}}}"), "{3},{in},");
     assert_eq!(written("cat - <(echo {//}) <<'E'\n{}\nE"), format!("{VALUE}\nin\n"));
-}
-
-#[test]
-fn a_command_stays_as_typed_if_nothing_can_go_wrong() {
-    assert_eq!(with_arguments("wc {} > out", &["in/a-1.csv".to_owned()]), None);
-    assert_eq!(with_arguments("wc * > out", &[VALUE.to_owned()]), None);
 }
 
 /// Version 19 has filled these lines in this way.

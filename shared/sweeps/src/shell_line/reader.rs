@@ -98,7 +98,7 @@ impl<'a> Reader<'a, '_> {
             "for_statement" => {
                 self.note_assignment(variable);
                 let values = Vec::from_iter(node.children_by_field_name("value", &mut node.walk()));
-                self.line.other_words.extend(self.join_words(&values));
+                self.line.loop_words.extend(self.join_words(&values));
             }
             _ => {}
         }

@@ -20,11 +20,10 @@ pub(super) fn unquote(node: Node<'_>, line: &str) -> String {
         }
         "string" => unquote_string(node, line),
         "command_substitution" | "process_substitution" => COMMAND_OUTPUT.to_owned(),
-        "array"
-        | "command_name"
-        | "concatenation"
-        | "translated_string"
-        | "variable_assignment" => {
+        "array" => {
+            Vec::from_iter(children(node).into_iter().map(|child| unquote(child, line))).join(" ")
+        }
+        "command_name" | "concatenation" | "translated_string" | "variable_assignment" => {
             children(node).into_iter().map(|child| unquote(child, line)).collect()
         }
         _ => text.to_owned(),

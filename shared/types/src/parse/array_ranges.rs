@@ -1,6 +1,7 @@
 //! Parses the task numbers of `lote job submit --array`: ranges and single numbers, in any order.
 
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::str::FromStr;
 
 /// The maximum number of tasks per job.
@@ -70,7 +71,8 @@ fn split_step(text: &str) -> (&str, &str) {
 }
 
 /// Ranges that have no number in common, in ascending order.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct TaskNumbers {
     ranges: Vec<NumberRange>,
     /// The minimum number of digits, if the user wrote leading zeros.
@@ -172,9 +174,47 @@ impl FromStr for TaskNumbers {
     }
 }
 
+impl fmt::Display for TaskNumbers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let width = self.width;
+        for (index, NumberRange { first, last, step }) in self.ranges.iter().enumerate() {
+            let separator = if index == 0 { "" } else { "," };
+            write!(f, "{separator}{first:0width$}")?;
+            if last != first || *step != 1 {
+                write!(f, "-{last:0width$}")?;
+            }
+            if *step != 1 {
+                write!(f, ":{step}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl TryFrom<String> for TaskNumbers {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<TaskNumbers, String> {
+        text.parse()
+    }
+}
+
+impl From<TaskNumbers> for String {
+    fn from(numbers: TaskNumbers) -> String {
+        numbers.to_string()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_are_shown_as_they_are_typed() {
+        for text in ["7", "3,7-8", "0-10:4", "008-010,100"] {
+            assert_eq!(text.parse::<TaskNumbers>().unwrap().to_string(), text);
+        }
+    }
 
     #[test]
     fn ranges_and_single_numbers() {

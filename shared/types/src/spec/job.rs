@@ -110,6 +110,9 @@ pub struct JobSpec {
     pub remotes: Option<Box<RemoteChoice>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: FaultRules,
+    /// What the job's submitter asked for. Retries have none. Since cluster version 20.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub description: Option<StoredDescription>,
     /// The owner's user id, if an earlier user had the same name ([`Owner::later_id`]). Read it
     /// with [`JobSpec::owner`].
     #[serde(default, skip_serializing_if = "is_default")]
@@ -118,6 +121,27 @@ pub struct JobSpec {
     pub others: ExtraProperties,
 }
 stored_as_text!(JobSpec);
+
+/// A job's description, which `lote_api::job_control::description` defines. No rule of the cluster
+/// reads it, so it stays JSON text: that takes less memory, and can gain members without a new
+/// cluster version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct StoredDescription(Box<str>);
+
+impl StoredDescription {
+    /// Coordinators have all job specs in memory.
+    pub const BYTES_MAX: usize = 48 << 10;
+
+    /// Returns `None` if the text is too long.
+    pub fn new(json: String) -> Option<StoredDescription> {
+        (json.len() <= StoredDescription::BYTES_MAX).then(|| StoredDescription(json.into()))
+    }
+
+    pub fn as_json(&self) -> &str {
+        &self.0
+    }
+}
 
 /// The right of a job's tasks to store results in a container. The leader signs it at each launch,
 /// so it outlasts the account's key and the coordinator's address.
@@ -212,6 +236,7 @@ impl JobSpec {
             stored: None,
             remotes: None,
             faults: FaultRules::default(),
+            description: None,
             later_owner_id: None,
             others: ExtraProperties::default(),
         }

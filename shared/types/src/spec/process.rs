@@ -5,8 +5,8 @@
 //! ([`crate::stored_formats::process_settings_as_shell`]).
 
 use super::folder_snapshot::SameFolder;
-use super::is_default;
 use super::slurm::{self, SlurmJobOptions};
+use super::{StoredDescription, is_default};
 use crate::model::{EnvironmentSetting, OutputTo};
 use rustix::process::Resource;
 use serde::{Deserialize, Serialize};
@@ -87,6 +87,10 @@ pub struct ProcessSettings {
     /// among its ordinary ones stays an ordinary one below cluster version 20, which drops these.
     #[serde(skip_serializing_if = "is_default")]
     pub inherited_variables: Vec<EnvironmentSetting>,
+    /// Only in a submission; see [`JobSpec::description`](super::JobSpec::description). It travels
+    /// here because a coordinator of version 19 ignores unknown members only in these settings.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: Option<StoredDescription>,
     /// Whether to send the task's warning signal before a requeue too, so that a preemptible task
     /// can save its work.
     #[serde(skip_serializing_if = "is_default")]

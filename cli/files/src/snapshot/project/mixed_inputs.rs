@@ -5,9 +5,9 @@
 //! guess that the tasks confuse them, which the lists of what they have read confirm or refute.
 
 use super::notes::file_names;
-use crate::snapshot::abbreviated_list;
 use crate::snapshot::ignore_rules::IGNORE_FILE;
 use crate::snapshot::scan::FolderScan;
+use crate::snapshot::{abbreviated_list, mentions};
 use anyhow::bail;
 use lote_api::job_control::submission::Submission;
 use lote_client::Client;
@@ -107,8 +107,8 @@ async fn list_files(client: &Client, input: InputPath<'_>) -> anyhow::Result<Inp
 
 /// The texts of the project's scripts that the code names.
 fn read_scripts(project: &FolderScan, code: &[String]) -> Vec<String> {
-    let names: BTreeSet<&str> = code.iter().flat_map(|text| words(text)).collect();
-    let is_small = |name: &&str| {
+    let names: BTreeSet<String> = code.iter().flat_map(|text| named_paths(text)).collect();
+    let is_small = |name: &String| {
         let metadata = project.files.get(name.as_bytes());
         metadata.is_some_and(|file| file.is_file() && file.len() <= SCRIPT_BYTES_MAX)
     };
@@ -116,25 +116,22 @@ fn read_scripts(project: &FolderScan, code: &[String]) -> Vec<String> {
     files.filter_map(|name| std::fs::read_to_string(project.root.join(name)).ok()).collect()
 }
 
-/// Splits code of any language into words that may be paths, and leaves out lines of comment.
-fn words(code: &str) -> impl Iterator<Item = &str> {
-    let is_separator = |letter: char| letter.is_whitespace() || "\"'`()<>|&;,=".contains(letter);
-    let lines = code.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let words = lines.flat_map(move |line| line.split(is_separator));
-    words.map(|word| word.trim_start_matches("./"))
+/// The paths that the code may name, relative to the project.
+fn named_paths(code: &str) -> impl Iterator<Item = String> {
+    mentions::words(code).into_iter().map(|word| word.trim_start_matches("./").to_owned())
 }
 
 /// A word without letters or digits is more likely an operator.
-fn find_wildcards<'c>(code: impl Iterator<Item = &'c str>) -> BTreeSet<&'c str> {
-    let is_wildcard = |word: &&str| {
+fn find_wildcards<'c>(code: impl Iterator<Item = &'c str>) -> BTreeSet<String> {
+    let is_wildcard = |word: &String| {
         word.contains('*') && word.contains(char::is_alphanumeric) && !word.starts_with('/')
     };
-    code.flat_map(words).filter(is_wildcard).collect()
+    code.filter(|text| text.contains('*')).flat_map(named_paths).filter(is_wildcard).collect()
 }
 
 /// Finds a wildcard that matches an input, and the further files of the project that it matches.
 fn find_joined<'c, 'p>(
-    wildcards: &BTreeSet<&'c str>,
+    wildcards: &'c BTreeSet<String>,
     own_files: &BTreeSet<&'p str>,
     inputs: &InputFiles,
 ) -> Option<(&'c str, Vec<&'p str>)> {
@@ -146,7 +143,7 @@ fn find_joined<'c, 'p>(
         let is_joined = |name: &&str| !inputs.contains_key(*name) && matches_path(wildcard, name);
         let names: Vec<&str> = own_files.iter().copied().filter(is_joined).collect();
         if !names.is_empty() {
-            return Some((wildcard, names));
+            return Some((wildcard.as_str(), names));
         }
     }
     None
@@ -200,8 +197,10 @@ mod tests {
             ("wc *.py", ""),
             ("print(a * b, **options)", ""),
             ("# cat *.n", ""),
+            ("cat a.n # not *.n", ""),
         ] {
-            let joined = find_joined(&find_wildcards([code].into_iter()), &own_files, &inputs);
+            let wildcards = find_wildcards([code].into_iter());
+            let joined = find_joined(&wildcards, &own_files, &inputs);
             assert_eq!(
                 joined.map(|(_, names)| names.join(" ")).unwrap_or_default(),
                 expected,

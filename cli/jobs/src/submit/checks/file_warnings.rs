@@ -1,7 +1,7 @@
 //! Finds the mistakes with which a job succeeds, but reads or stores other files than the user
 //! means, and paths that were given to the wrong option. Pure.
 
-use crate::submit::{JobDescription, TaskTemplate};
+use crate::submit::{LocalJob, TaskTemplate};
 use anyhow::bail;
 use lote_api::job_control::submission::Submission;
 use lote_api::job_control::submission::warnings::{find_variables, unused_versions};
@@ -34,10 +34,10 @@ pub fn check(
 /// Refuses file options that cannot work, and returns warnings about doubtful ones. `exists` says
 /// whether the submitter has a file.
 pub(in crate::submit) fn check_options(
-    job: &JobDescription,
+    job: &LocalJob,
     exists: impl Fn(&Path) -> bool,
 ) -> anyhow::Result<Vec<String>> {
-    let JobDescription { files, inputs, place, tasks: TaskTemplate { lists, .. }, .. } = job;
+    let LocalJob { files, inputs, place, tasks: TaskTemplate { lists, .. }, .. } = job;
     let each = if inputs.has_selection() { &[] } else { lists.each.as_slice() };
     let local_paths = [
         ("--file", files.files.as_slice()),

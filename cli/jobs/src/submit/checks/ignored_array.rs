@@ -1,6 +1,6 @@
 //! Refuses a job of one task whose script asks for an array, because only one part would run.
 
-use crate::submit::JobDescription;
+use crate::submit::LocalJob;
 use crate::submit::options::script::SCRIPT_BYTES_MAX;
 use crate::submit::options::slurm::{find_foreign_array, parse_directives};
 use anyhow::bail;
@@ -15,7 +15,7 @@ const INDEX_VARIABLES: [&str; 5] =
     ["SLURM_ARRAY_TASK_ID", "PBS_ARRAY_INDEX", "PBS_ARRAYID", "SGE_TASK_ID", "LSB_JOBINDEX"];
 
 /// Call this after the script's directives have been applied.
-pub(in crate::submit) fn check(job: &JobDescription) -> anyhow::Result<()> {
+pub(in crate::submit) fn check(job: &LocalJob) -> anyhow::Result<()> {
     let line = ShellLine::parse(job.tasks.shell_line.as_deref().unwrap_or_default());
     let is_given = |name: &&str| {
         let mut words = line.commands().iter().flatten();

@@ -1,6 +1,6 @@
 //! Finds the files or folders for each of which `--each` or `--each-folder` gives a job a task.
 
-use crate::submit::JobDescription;
+use crate::submit::LocalJob;
 use anyhow::ensure;
 use lote_api::job_control::size_limits::LIST_TASKS_MAX;
 use lote_api::job_control::submission::warnings;
@@ -14,12 +14,12 @@ use lote_terminal::output::one_line;
 #[error("{0}")]
 pub struct EmptySelection(String);
 
-pub fn option_name(job: &JobDescription) -> &'static str {
+pub fn option_name(job: &LocalJob) -> &'static str {
     if job.tasks.lists.each_folder.is_some() { "--each-folder" } else { "--each" }
 }
 
 /// Returns a row for each task; `None` unless the job selects local files. Blocks.
-pub fn select_local(job: &JobDescription) -> anyhow::Result<Option<Vec<Vec<String>>>> {
+pub fn select_local(job: &LocalJob) -> anyhow::Result<Option<Vec<Vec<String>>>> {
     let Some((selection, pattern)) = job.inputs.selection().zip(job.inputs.local_pattern()) else {
         return Ok(None);
     };

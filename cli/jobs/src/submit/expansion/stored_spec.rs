@@ -1,40 +1,16 @@
-//! Describes a job with `lote:` paths or local inputs to the cluster, and checks its size.
+//! Checks the size of a job with `lote:` paths or local inputs.
 
-use crate::submit::{JobDescription, lists};
+use crate::submit::LocalJob;
 use anyhow::ensure;
 use lote_api::stored_jobs::plan::{RECIPE_TASKS_MAX, REQUEST_BYTES_MAX};
 use lote_api::stored_jobs::submitting::check_size;
-use lote_sweeps::templates::SweepTemplates;
 use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::StoredJob;
-
-/// Describes the job as far as its options do.
-pub(in crate::submit) fn from_options(
-    job: &JobDescription,
-    templates: &SweepTemplates,
-) -> StoredJob {
-    let SweepTemplates { command, files, .. } = templates;
-    let each = job.inputs.selected_path().map(str::to_owned);
-    StoredJob {
-        command: command.clone(),
-        inputs: files.inputs[usize::from(each.is_some())..].to_vec(),
-        is_each_folder: job.tasks.lists.each_folder.is_some(),
-        has_parameters: each.is_some() && lists::has_lists(&job.tasks.command),
-        each,
-        patterns: files.patterns.clone(),
-        // The project is sent only after the checks.
-        project: job.snapshot.has_project().then(Box::default),
-        as_is: job.as_is.clone(),
-        // The line of `lote make` sets the option itself.
-        has_pipefail: job.tasks.shell_line.is_some() && job.stage.is_none(),
-        ..StoredJob::default()
-    }
-}
 
 /// Refuses a list that is too large for a stored job, before its tasks take time and memory.
 pub(super) fn check_list_size(
     stored: &StoredJob,
-    job: &JobDescription,
+    job: &LocalJob,
     tasks: u64,
 ) -> anyhow::Result<()> {
     // Each task has at least the text around the command's placeholders.

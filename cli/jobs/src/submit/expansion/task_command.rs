@@ -1,7 +1,7 @@
 //! Builds the command line that nodes run, and finds the files that it needs.
 
-use crate::submit::JobDescription;
-use crate::submit::description::command_source::CommandSource;
+use crate::submit::LocalJob;
+use crate::submit::local_job::command_source::CommandSource;
 use crate::submit::options::place_options::PlaceArguments;
 use crate::submit::options::script::{ScriptFile, ScriptKind};
 use anyhow::Context;
@@ -34,7 +34,7 @@ impl CommandWithFiles {
     /// Builds the command line and collects its files. `command` is the command without its `:::`
     /// lists.
     pub fn new(
-        job: &JobDescription,
+        job: &LocalJob,
         command: &[String],
         place: &PlaceArguments,
     ) -> anyhow::Result<CommandWithFiles> {
@@ -89,7 +89,7 @@ impl CommandWithFiles {
     }
 
     /// The command of a job whose script is sent along as text.
-    fn for_script(job: &JobDescription, mut files: FileSet) -> anyhow::Result<CommandWithFiles> {
+    fn for_script(job: &LocalJob, mut files: FileSet) -> anyhow::Result<CommandWithFiles> {
         let script = job.tasks.input.clone().context("there is no command and no script to run")?;
         let (script, command) = match job.slurm.as_ref() {
             // `sbatch` has decoded its file, and the text of `--wrap` stays as it was typed.
@@ -110,7 +110,7 @@ impl CommandWithFiles {
     /// a copy anyway. A stage or a stored job compares its programs itself.
     pub fn keep_batch_script(
         &mut self,
-        job: &JobDescription,
+        job: &LocalJob,
         place: &PlaceArguments,
     ) -> Option<Box<BatchScript>> {
         let script =

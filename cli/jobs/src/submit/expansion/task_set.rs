@@ -1,33 +1,34 @@
-//! Turns a command and its range, lists or table into the tasks of a job.
+//! Reads the range, lists or table of a command into the description of its tasks.
 
 pub(in crate::submit) mod sweep_checks;
 
 use super::{selected_files, stored_spec};
-use crate::submit::description::command_source::{CommandSource, is_empty_command, shell_command};
 use crate::submit::lists::{self, SweepList, table_rows};
-use crate::submit::{JobDescription, TaskTemplate, stdin};
-use anyhow::{anyhow, bail, ensure};
+use crate::submit::local_job::command_source::{CommandSource, is_empty_command};
+use crate::submit::{LocalJob, TaskTemplate, stdin};
+use anyhow::{Context, anyhow, bail, ensure};
+use lote_api::job_control::description::tasks::{
+    ExpandedTasks, FileSource, JobCommand, TaskDescription, TaskValues, ValueList,
+};
 use lote_api::job_control::size_limits::LIST_ROWS_MAX;
 use lote_api::job_control::submission::SubmissionTasks;
 use lote_api::stored_jobs::plan::RECIPE_TASKS_MAX;
 use lote_files::snapshot::missing_program::{is_executable, is_in_search_path};
 use lote_sweeps::column_names;
-use lote_sweeps::shell_line::ShellLine;
 use lote_sweeps::table::Header;
 use lote_sweeps::templates::SweepTemplates;
-use lote_sweeps::value_rules::ValueRules;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
-use lote_types::model::OutputTo;
-use lote_types::parse::file_templates::{FileTemplates, RowSource};
-use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, fill_plain};
-use lote_types::spec::stored_job::split_path;
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
 use lote_types::spec::table_row::TableVersion;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The tasks of a job, and the templates that they share.
 #[derive(Clone)]
 pub struct TasksToSubmit {
+    /// It describes all tasks, even if `tasks` has lost some, but lacks the rows of a long list.
+    pub description: TaskDescription,
     pub tasks: SubmissionTasks,
     /// They refer to columns by number, and the command lacks its `:::` lists.
     pub templates: SweepTemplates,
@@ -47,43 +48,66 @@ pub(in crate::submit) struct Sweep {
 
 impl TasksToSubmit {
     /// Reads the lists, and prints warnings about them.
-    pub fn from_job(job: &JobDescription) -> anyhow::Result<TasksToSubmit> {
+    pub fn from_job(job: &LocalJob) -> anyhow::Result<TasksToSubmit> {
         TasksToSubmit::read(job, selected_files::select_local(job)?)
     }
 
     /// Like [`TasksToSubmit::from_job`]. `selected_rows` are the files or folders that `--each` or
     /// `--each-folder` has selected.
     pub fn read(
-        job: &JobDescription,
+        job: &LocalJob,
         selected_rows: Option<Vec<Vec<String>>>,
     ) -> anyhow::Result<TasksToSubmit> {
         check_lists(job)?;
 
-        if let Some(mut sweep) = Sweep::read(job, selected_rows)? {
-            if job.is_stored {
-                let stored = stored_spec::from_options(job, &sweep.templates);
-                stored_spec::check_list_size(&stored, job, sweep.list.entries.len() as u64)?;
-            }
+        let typed = describe_typed(job);
+        match Sweep::read(job, typed.templates(), selected_rows)? {
+            Some(sweep) => TasksToSubmit::of_list(job, typed, sweep),
+            None => TasksToSubmit::without_list(job, typed),
+        }
+    }
 
-            sweep.check_values(job)?;
-            let findings = sweep_checks::check_list(job, &sweep)?;
-            print_warnings(&findings.warnings);
-            print_pipefail_hint(job, Some(&sweep));
-
-            let mut entries = sweep.entries(job)?;
-            sweep.move_rows_into(&mut entries, job)?;
-            let tasks = SubmissionTasks::List { first: 1, entries };
-            let overwritten_file = findings.overwritten_file;
-            return Ok(TasksToSubmit { tasks, templates: sweep.templates, overwritten_file });
+    fn of_list(
+        job: &LocalJob,
+        typed: TaskDescription,
+        mut sweep: Sweep,
+    ) -> anyhow::Result<TasksToSubmit> {
+        if job.is_stored {
+            let stored = typed.stored_job(&sweep.templates);
+            stored_spec::check_list_size(&stored, job, sweep.list.entries.len() as u64)?;
         }
 
+        let width = sweep.list.entries.first().map_or(0, Vec::len);
+        let mut description = sweep.move_rows_into(typed, job);
+        let ExpandedTasks { mut tasks, templates } = description
+            .expand()
+            .map_err(|reason| anyhow!(column_names::restore_names(&reason, &sweep.names)))?;
+        let table = match sweep.table.take() {
+            Some(table) => Some((table, find_used_columns(&description, width)?)),
+            None => None,
+        };
+
+        sweep.list.entries = description.take_rows();
+        let findings = sweep_checks::check_list(job, &sweep)?;
+        print_warnings(&findings.warnings);
+        print_pipefail_hint(job, Some(&sweep));
+
+        if let Some((table, used_columns)) = table
+            && let SubmissionTasks::List { entries, .. } = &mut tasks
+        {
+            table_rows::attach(entries, sweep.list.entries, table, used_columns);
+        }
+        let overwritten_file = findings.overwritten_file;
+        Ok(TasksToSubmit { description, tasks, templates, overwritten_file })
+    }
+
+    fn without_list(job: &LocalJob, description: TaskDescription) -> anyhow::Result<TasksToSubmit> {
+        let ExpandedTasks { tasks, templates } =
+            description.expand().map_err(|reason| anyhow!(reason))?;
+
         // Slurm's commands have no placeholders, and programs parse their output.
-        let mut templates = typed_templates(job);
         let mut overwritten_file = None;
         if job.slurm.is_none() {
-            if let Some(numbers) = &job.tasks.array {
-                templates.prepare_for_numbers(numbers).map_err(|reason| anyhow!(reason))?;
-            }
             let is_input_piped = stdin::detect() != stdin::StdinOwnership::None;
             let findings = sweep_checks::check_without_list(job, &templates, is_input_piped)?;
             print_warnings(&findings.warnings);
@@ -91,14 +115,7 @@ impl TasksToSubmit {
         }
         print_pipefail_hint(job, None);
 
-        let tasks = match &job.tasks.array {
-            Some(numbers) => SubmissionTasks::Numbers {
-                ranges: numbers.ranges().to_vec(),
-                width: numbers.width(),
-            },
-            None => SubmissionTasks::One,
-        };
-        Ok(TasksToSubmit { tasks, templates, overwritten_file })
+        Ok(TasksToSubmit { description, tasks, templates, overwritten_file })
     }
 
     /// The stored inputs of each task of a stored job, with their placeholders filled.
@@ -128,19 +145,53 @@ pub(in crate::submit) fn list_entries(tasks: &SubmissionTasks) -> &[SweepEntry] 
     }
 }
 
-/// The input that the `--each` of a stored job implies comes first.
-fn typed_templates(job: &JobDescription) -> SweepTemplates {
-    let name = if lists::has_lists(&job.tasks.command) { "{1}" } else { "{}" };
-    let implied =
-        job.inputs.selection().filter(|_| job.is_stored).map(|selection| selection.input_for(name));
-    let inputs = implied.into_iter().chain(job.inputs.paths()).collect();
+/// Describes the tasks as far as the options do. The command still has its `:::` lists.
+fn describe_typed(job: &LocalJob) -> TaskDescription {
+    let selection = job.inputs.selected_path().map(|path| FileSource {
+        path: path.to_owned(),
+        selects_folders: job.tasks.lists.each_folder.is_some(),
+        has_parameters: lists::has_lists(&job.tasks.command),
+    });
 
-    SweepTemplates {
-        command: job.tasks.command.clone(),
-        files: FileTemplates { inputs, patterns: job.store.patterns.clone() },
-        output: job.tasks.output.templates(),
+    TaskDescription {
+        command: describe_command(&job.tasks, &job.tasks.command),
+        values: job.tasks.array.clone().map_or(TaskValues::One, TaskValues::Numbers),
+        selection,
         variables: job.place.typed_variables(),
+        inputs: job.inputs.paths().collect(),
+        patterns: job.store.patterns.clone(),
+        store_in: job.store.store_in.clone(),
+        output: job.tasks.output.templates(),
+        is_stored: job.is_stored,
+        is_stage: job.stage.is_some(),
+        // The line of `lote make` sets the option itself.
+        has_pipefail: job.is_stored && job.tasks.shell_line.is_some() && job.stage.is_none(),
+        has_project: job.snapshot.has_project(),
+        as_is: job.as_is.clone(),
     }
+}
+
+fn describe_command(tasks: &TaskTemplate, words: &[String]) -> JobCommand {
+    match (tasks.source, words) {
+        (CommandSource::Script, []) => JobCommand::Script,
+        (CommandSource::ShellLine, [_, _, line]) => {
+            JobCommand::Line { shell: tasks.shell(), line: line.clone() }
+        }
+        _ => JobCommand::Words(words.to_vec()),
+    }
+}
+
+/// The columns of a table that reach its tasks.
+fn find_used_columns(tasks: &TaskDescription, width: usize) -> anyhow::Result<BTreeSet<usize>> {
+    let marked = tasks.sample_entry(table_rows::marked_row(width));
+    let marked = marked.context("could not find out which columns of the table the tasks use")?;
+    let mut used_columns = table_rows::marked_columns(&marked);
+
+    // The cluster fills the whole row into `--input`.
+    if tasks.inputs.iter().any(|input| input.contains("{}")) {
+        used_columns.extend(0..width);
+    }
+    Ok(used_columns)
 }
 
 fn print_warnings(warnings: &[String]) {
@@ -150,7 +201,7 @@ fn print_warnings(warnings: &[String]) {
 }
 
 /// The line does what a shell does, so the hint is left out of the logs of scripts.
-fn print_pipefail_hint(job: &JobDescription, sweep: Option<&Sweep>) {
+fn print_pipefail_hint(job: &LocalJob, sweep: Option<&Sweep>) {
     let has_pipefail =
         (job.is_stored || job.stage.is_some()) && job.tasks.source == CommandSource::ShellLine;
     if Output::Stderr.is_terminal()
@@ -186,7 +237,7 @@ fn read_input_lines(tasks: &TaskTemplate) -> anyhow::Result<Option<SweepList>> {
         };
         note!("skipped {skipped_count} {inputs}");
     }
-    Ok(Some(SweepList { command: shell_command("{}", tasks.has_image), ..list }))
+    Ok(Some(SweepList { command: tasks.shell().command("{}"), ..list }))
 }
 
 /// The line of shell for the inputs of a task without a command. If the first one is, as a whole,
@@ -210,7 +261,7 @@ fn input_as_line(values: &[String], folder: &Path) -> String {
 }
 
 /// Refuses `:::` lists that would not be read as the user means them.
-fn check_lists(job: &JobDescription) -> anyhow::Result<()> {
+fn check_lists(job: &LocalJob) -> anyhow::Result<()> {
     if !lists::has_lists(&job.tasks.command) {
         return Ok(());
     }
@@ -249,11 +300,11 @@ fn check_lists(job: &JobDescription) -> anyhow::Result<()> {
 impl Sweep {
     /// Returns `None` for a range or a single task.
     fn read(
-        job: &JobDescription,
+        job: &LocalJob,
+        mut templates: SweepTemplates,
         selected_rows: Option<Vec<Vec<String>>>,
     ) -> anyhow::Result<Option<Sweep>> {
         let command = &job.tasks.command;
-        let mut templates = typed_templates(job);
         let texts: Vec<&str> = templates.texts().collect();
         let separator = job.tasks.lists.colsep.as_deref();
         let header =
@@ -310,122 +361,34 @@ impl Sweep {
         Ok(Some(Sweep { list, templates, names: names.unwrap_or_default(), table }))
     }
 
-    fn entries(&self, job: &JobDescription) -> anyhow::Result<Vec<SweepEntry>> {
-        let mut entries = match (job.tasks.source, self.list.command.split_last()) {
-            (CommandSource::ShellLine, Some((line, shell))) => {
-                let text = self.line_with_values(line);
-                let line = ShellLine::parse(&text);
-                self.entries_in_shell(shell, |values, number| line.fill(values, number))
-            }
-            (CommandSource::InputLines, Some((_, shell))) => {
-                let folder = job.place.cwd.as_deref().unwrap_or(Path::new("."));
-                self.entries_in_shell(shell, |values, _| input_as_line(values, folder))
-            }
-            _ => self.list.entries().collect(),
+    /// Completes the `typed` description with the templates in their final form, and the rows.
+    fn move_rows_into(&mut self, typed: TaskDescription, job: &LocalJob) -> TaskDescription {
+        let rows = std::mem::take(&mut self.list.entries);
+        let SweepTemplates { command, files, output, variables } = self.templates.clone();
+
+        let command = if job.tasks.source == CommandSource::InputLines && !command.is_empty() {
+            let folder = job.place.cwd.as_deref().unwrap_or(Path::new("."));
+            let lines = rows.iter().map(|values| input_as_line(values, folder)).collect();
+            JobCommand::OwnLines { shell: job.tasks.shell(), lines }
+        } else {
+            describe_command(&job.tasks, &command)
+        };
+        let list = ValueList {
+            rows,
+            appends_values: self.list.appends_values,
+            is_table: job.tasks.lists.table.is_some(),
         };
 
-        self.templates.fill_variables(&mut entries, &self.list.entries);
-        if self.templates.output.paths().any(|path| path.replace("{}", "").contains('{')) {
-            for ((number, values), entry) in (1..).zip(&self.list.entries).zip(&mut entries) {
-                entry.output = Some(Box::new(self.task_output(values, number)?));
-            }
+        // The templates begin with the input that a selection implies.
+        let implied_count = files.inputs.len() - typed.inputs.len();
+        TaskDescription {
+            command,
+            values: TaskValues::List(list),
+            variables,
+            inputs: files.inputs[implied_count..].to_vec(),
+            patterns: files.patterns,
+            output,
+            ..typed
         }
-
-        if job.is_stored || self.has_files_per_entry() {
-            let source = match job.inputs.selection() {
-                Some(selection) => RowSource::Container(selection.container),
-                None if job.tasks.lists.table.is_some() => RowSource::Table,
-                None => RowSource::List,
-            };
-            self.templates.files.fill(&mut entries, &self.list.entries, source);
-        }
-        Ok(entries)
-    }
-
-    /// Whether the files have placeholders that the cluster cannot fill. It knows only the `{}`
-    /// after an input's container.
-    fn has_files_per_entry(&self) -> bool {
-        let has_placeholder = |text: &str| text.contains('{');
-        let is_beyond_cluster = |input: &String| {
-            let (container, prefix) = split_path(input);
-            has_placeholder(container) || has_placeholder(&prefix.replace("{}", ""))
-        };
-        self.templates.files.inputs.iter().any(is_beyond_cluster)
-            || self.templates.files.patterns.iter().any(|pattern| has_placeholder(pattern))
-    }
-
-    /// Moves each row of a table into the entry that was made from it.
-    fn move_rows_into(
-        &mut self,
-        entries: &mut [SweepEntry],
-        job: &JobDescription,
-    ) -> anyhow::Result<()> {
-        let Some(table) = self.table.take() else { return Ok(()) };
-        let width = self.list.entries[0].len();
-
-        // Fill in a marked row to see which columns the templates use.
-        let rows = std::mem::replace(&mut self.list.entries, vec![table_rows::marked_row(width)]);
-        let marked = self.entries(job)?;
-        let mut used_columns = table_rows::marked_columns(&marked[0]);
-        // The cluster fills the whole row into `--input`.
-        if job.inputs.paths().any(|input| input.contains("{}")) {
-            used_columns.extend(0..width);
-        }
-
-        table_rows::attach(entries, rows, table, used_columns);
-        Ok(())
-    }
-
-    /// The line of `--shell`, with the `{}` that stands for appended values.
-    fn line_with_values(&self, line: &str) -> String {
-        let uses_values = ShellLine::parse(line).has_placeholder() || line.contains("LOTE_ENTRY");
-        if uses_values || !self.list.appends_values {
-            return line.to_owned();
-        }
-        format!("{} {{}}", line.trim_end())
-    }
-
-    /// Refuses placeholders without a value, and values that would not stay text.
-    fn check_values(&self, job: &JobDescription) -> anyhow::Result<()> {
-        let rules = match (job.tasks.source, self.list.command.last()) {
-            (CommandSource::ShellLine, Some(line)) => {
-                ValueRules::for_line(&self.line_with_values(line))
-            }
-            _ => ValueRules::for_words(&self.list.template()),
-        };
-        let are_files = job.inputs.has_selection();
-        self.templates
-            .check_rows(&self.list.entries, rules, are_files)
-            .map_err(|reason| anyhow!(column_names::restore_names(&reason, &self.names)))
-    }
-
-    /// `line` returns the line of shell for the values and the number of a task.
-    fn entries_in_shell(
-        &self,
-        shell: &[String],
-        line: impl Fn(&[String], usize) -> String,
-    ) -> Vec<SweepEntry> {
-        let entry = |(number, values): (usize, &Vec<String>)| SweepEntry {
-            command: [shell, &[line(values, number)]].concat(),
-            name: values.join(" "),
-            ..SweepEntry::default()
-        };
-        (1..).zip(&self.list.entries).map(entry).collect()
-    }
-
-    fn task_output(&self, values: &[String], number: usize) -> anyhow::Result<OutputTo> {
-        let output = self.templates.output.clone().map(|path| fill_path(&path, values, number));
-
-        // The cluster fills these later, and cannot tell that they were part of a value.
-        for (template, path) in self.templates.output.paths().zip(output.paths()) {
-            for pattern in ["{}", "%N"] {
-                ensure!(
-                    path.matches(pattern).count() <= template.matches(pattern).count(),
-                    "a task cannot write to `{path}` with --stdout or --stderr, because of the \
-                     `{pattern}` in its value; redirect the output with --shell instead"
-                );
-            }
-        }
-        Ok(output)
     }
 }

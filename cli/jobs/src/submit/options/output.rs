@@ -218,21 +218,21 @@ impl OutputArguments {
     }
 }
 
-/// Makes the paths of the tasks' own output files absolute. Returns whether there are any.
+/// Makes the paths of the tasks' own output files absolute.
 pub(in crate::submit) fn resolve_entries(
     tasks: &mut SubmissionTasks,
     place: &PlaceArguments,
-) -> anyhow::Result<bool> {
-    let SubmissionTasks::List { entries, .. } = tasks else { return Ok(false) };
+) -> anyhow::Result<()> {
+    let SubmissionTasks::List { entries, .. } = tasks else { return Ok(()) };
     if entries.iter().all(|entry| entry.output.is_none()) {
-        return Ok(false);
+        return Ok(());
     }
 
     let folder = working_directory(place)?;
     for files in entries.iter_mut().filter_map(|entry| entry.output.as_deref_mut()) {
         *files = make_absolute(std::mem::take(files), &folder)?;
     }
-    Ok(true)
+    Ok(())
 }
 
 fn working_directory(place: &PlaceArguments) -> anyhow::Result<PathBuf> {

@@ -6,7 +6,7 @@ use lote_client::Client;
 use lote_client::common_options::ClientOptions;
 use lote_types::model::{EnvironmentSetting, HostChoice, OutputTo, RemoteChoice, WarnBefore};
 use lote_types::spec::StartConditions;
-use lote_types::spec::process::ProcessLimit;
+use lote_types::spec::process::{ProcessLimit, ProcessSettings};
 use lote_types::spec::slurm::SlurmJobOptions;
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -80,10 +80,16 @@ impl SlurmSettings {
         }
     }
 
+    pub(in crate::submit) fn apply_to_process(&self, process: &mut ProcessSettings) {
+        process.limits = self.limits.iter().copied().collect();
+        process.output.clone_from(&self.output);
+        process.slurm = Some(Box::new(self.order.clone()));
+    }
+
+    /// The job keeps no description, because that would lack these settings.
     pub(in crate::submit) fn apply_to(&self, submission: &mut Submission) {
-        submission.process.limits = self.limits.iter().copied().collect();
-        submission.process.output.clone_from(&self.output);
-        submission.process.slurm = Some(Box::new(self.order.clone()));
+        submission.process.description = None;
+        submission.command.clone_from(&self.command);
 
         if let Some(data_dir) = default_data_dir() {
             submission.environment.retain(|setting| setting.name != DATA_DIR_VARIABLE);

@@ -1,7 +1,7 @@
 //! Finds where and as whom the tasks of a job run.
 
 use super::default_pool;
-use crate::submit::JobDescription;
+use crate::submit::LocalJob;
 use crate::submit::options::place_options::PlaceArguments;
 use crate::submit::options::remote_option;
 use anyhow::{Context, ensure};
@@ -32,7 +32,7 @@ impl SubmitDestination {
     /// work there. A resumed job keeps its `earlier_remotes`, unless `--remote` names others.
     pub async fn for_job(
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
         earlier_remotes: Option<&RemoteChoice>,
     ) -> anyhow::Result<SubmitDestination> {
         let remotes = job.remote.choice(earlier_remotes);
@@ -56,7 +56,7 @@ impl SubmitDestination {
 
     pub async fn find(
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
         remotes: Option<RemoteChoice>,
     ) -> anyhow::Result<SubmitDestination> {
         let known_slots = job.slurm.as_ref().and_then(|slurm| slurm.pool_slots);
@@ -118,7 +118,7 @@ impl SubmitDestination {
     }
 
     /// The slots that each task takes.
-    pub(in crate::submit) fn slots(&self, job: &JobDescription) -> Option<u16> {
+    pub(in crate::submit) fn slots(&self, job: &LocalJob) -> Option<u16> {
         match (job.slurm.as_ref(), &self.pool_lookup) {
             (Some(slurm), Ok(pool)) if slurm.takes_node => {
                 batch_types::read::<BatchPool>(pool).ok()?.task_slots_per_node
@@ -147,7 +147,7 @@ impl SubmitDestination {
 /// Decides which of the submitter's variables the tasks get, unless the options do.
 fn choose_default_variables(
     place: &mut PlaceArguments,
-    job: &JobDescription,
+    job: &LocalJob,
     runs_as_submitter: bool,
 ) -> anyhow::Result<()> {
     let data_dir = &job.common.data_dir;

@@ -1,6 +1,6 @@
 //! Gets a job the right to store its results in the cluster.
 
-use crate::submit::JobDescription;
+use crate::submit::LocalJob;
 use anyhow::Context;
 use lote_api::errors::Code;
 use lote_api::job_control::submission::{ResultUpload, StoreGrant, StoreRequest};
@@ -14,7 +14,7 @@ use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder};
 /// those of `--store`, and refer to columns by number.
 pub(in crate::submit) async fn request(
     client: &Client,
-    job: &JobDescription,
+    job: &LocalJob,
     id: &str,
     patterns: &[String],
 ) -> anyhow::Result<Option<(ResultUpload, StoredFolder)>> {

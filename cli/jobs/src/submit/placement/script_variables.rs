@@ -3,7 +3,7 @@
 //! The values come from the table that also serves `sbatch`. They are sent with the job, so those
 //! that describe the machine are missing.
 
-use crate::submit::JobDescription;
+use crate::submit::LocalJob;
 use crate::submit::local_digest::{LocalDigest, LocalFiles};
 use crate::submit::options::script::{SCRIPT_BYTES_MAX, ScriptKind, SubmittedScript};
 use crate::submit::options::slurm::ArrayRequest;
@@ -32,7 +32,7 @@ const OPTIONAL_VARIABLES: [&str; 3] =
 /// the script reads in vain. Returns how the job may divide its work by them. Blocks.
 pub fn add(
     environment: &mut BTreeMap<String, String>,
-    job: &JobDescription,
+    job: &LocalJob,
     destination: &SubmitDestination,
     id: &str,
     local: &LocalDigest,
@@ -124,12 +124,12 @@ fn find_division(used_values: &BTreeMap<&str, String>, is_list: bool) -> Option<
 }
 
 /// Slurm's commands set these variables themselves.
-fn variables_of_array(job: &JobDescription) -> impl Iterator<Item = (&'static str, String)> {
+fn variables_of_array(job: &LocalJob) -> impl Iterator<Item = (&'static str, String)> {
     let numbers = job.tasks.array.iter().filter(|_| job.slurm.is_none());
     numbers.flat_map(|numbers| array_variables::of(numbers.ranges()))
 }
 
-fn misleads_launchers(name: &str, job: &JobDescription) -> bool {
+fn misleads_launchers(name: &str, job: &LocalJob) -> bool {
     match name {
         // Open MPI's `mpirun` recognises Slurm by this old name, and then fails without a list of
         // nodes.
@@ -144,7 +144,7 @@ fn misleads_launchers(name: &str, job: &JobDescription) -> bool {
 /// values.
 fn slurm_variables(
     script: &SubmittedScript,
-    job: &JobDescription,
+    job: &LocalJob,
     destination: &SubmitDestination,
     id: &str,
 ) -> anyhow::Result<Vec<(&'static str, String)>> {

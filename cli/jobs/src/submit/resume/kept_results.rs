@@ -3,10 +3,10 @@
 
 use super::program_record::{ProgramRecord, SEARCHED_TASKS_MAX};
 use super::{command_words, fetch_next_run};
-use crate::submit::JobDescription;
+use crate::submit::LocalJob;
 use crate::submit::checks::file_warnings::is_from_submitter;
-use crate::submit::description::command_source::CommandSource;
 use crate::submit::local_digest::find_programs;
+use crate::submit::local_job::command_source::CommandSource;
 use crate::submit::options::start_conditions::AfterSpec;
 use crate::submit::placement::destination::SubmitDestination;
 use anyhow::{Context, bail, ensure};
@@ -41,7 +41,7 @@ const ADVICE: &str = "to run all tasks again, choose another --id. `lote make` c
 /// command names. Returns warnings about lesser doubts. `templates` are those of the job.
 pub async fn check(
     client: &Client,
-    job: &JobDescription,
+    job: &LocalJob,
     templates: &SweepTemplates,
     next_run: &NextRun,
     kept: &[&TaskRow],
@@ -110,12 +110,12 @@ pub async fn check(
 }
 
 /// The script that comes from standard input.
-fn script_text(job: &JobDescription) -> Option<Vec<u8>> {
+fn script_text(job: &LocalJob) -> Option<Vec<u8>> {
     let input = job.tasks.input.clone().filter(|_| job.tasks.source == CommandSource::Script);
     input.map(text_encoding::normalize_script)
 }
 
-async fn has_other_script(client: &Client, job: &JobDescription, runs: &[&SuccessfulRun]) -> bool {
+async fn has_other_script(client: &Client, job: &LocalJob, runs: &[&SuccessfulRun]) -> bool {
     let Some(text) = script_text(job) else { return false };
     let mut hasher = Md5Hasher::default();
     hasher.update(&text);
@@ -139,7 +139,7 @@ async fn has_other_script(client: &Client, job: &JobDescription, runs: &[&Succes
 
 /// Finds a bound of the array that the job's code names, and that has changed. Such code may divide
 /// its work among the tasks by that bound.
-fn find_changed_bound(job: &JobDescription, runs: &[&SuccessfulRun]) -> Option<&'static str> {
+fn find_changed_bound(job: &LocalJob, runs: &[&SuccessfulRun]) -> Option<&'static str> {
     let script = job.script.iter().map(|script| &script.text);
     let code = Vec::from_iter(job.tasks.command.iter().chain(script));
     let is_named_bound = |name: &str| {
@@ -158,7 +158,7 @@ fn find_changed_bound(job: &JobDescription, runs: &[&SuccessfulRun]) -> Option<&
 
 async fn find_changed_variable(
     client: &Client,
-    job: &JobDescription,
+    job: &LocalJob,
     templates: &SweepTemplates,
     runs: &[&SuccessfulRun],
 ) -> anyhow::Result<Option<String>> {

@@ -9,7 +9,7 @@ use crate::{array_elements, own_jobs, partitions};
 use lote_api::capacity::partitions::{Partition, Partitions};
 use lote_api::job_control::change_resources::HOW_TO_SHARE_GPUS;
 use lote_client::Client;
-use lote_jobs::submit::JobDescription;
+use lote_jobs::submit::LocalJob;
 use lote_jobs::submit::options::resources::ResourceArguments;
 use lote_jobs::submit::options::slurm::dependency::{InvalidDependency, JobNaming};
 use lote_jobs::submit::options::slurm::{Directives, JobRequest, JobSize, RequestDefaults};
@@ -39,7 +39,7 @@ pub async fn prepare(
     script: JobScript,
     directives: &Directives,
     mode: SubmitMode,
-) -> Result<(Client, JobDescription), EarlyExit> {
+) -> Result<(Client, LocalJob), EarlyExit> {
     let submit_dir =
         std::env::current_dir().map_err(|error| failure(format!("getcwd failed: {error}")))?;
     let mut job = JobDraft::from_directives(directives)?;
@@ -91,7 +91,7 @@ pub async fn prepare(
     };
     Ok((
         client,
-        JobDescription::for_slurm(script.content, &job.request, job.size.resources, pool, settings),
+        LocalJob::for_slurm(script.content, &job.request, job.size.resources, pool, settings),
     ))
 }
 

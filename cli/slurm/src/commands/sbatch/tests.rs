@@ -1,7 +1,7 @@
 //! Tests of the jobs that the options of `sbatch` describe.
 
 use super::*;
-use lote_jobs::submit::JobDescription;
+use lote_jobs::submit::LocalJob;
 use lote_types::model::OutputTo;
 use lote_types::spec::slurm::{SlurmArray, SlurmJobOptions};
 
@@ -10,7 +10,7 @@ fn ordered(
     words: &str,
     script: &str,
     variables: &[(&str, &str)],
-) -> Result<(SlurmJobOptions, JobDescription), String> {
+) -> Result<(SlurmJobOptions, LocalJob), String> {
     let said = |end: EarlyExit| match end.attribute_to(COMMAND.name) {
         EarlyExit::Printed(text) | EarlyExit::Failed(text) | EarlyExit::NotSubmitted(text) => text,
     };
@@ -27,7 +27,7 @@ fn ordered(
     );
     Ok((
         settings.order.clone(),
-        JobDescription::for_slurm(text.into(), &job.request, job.size.resources, None, settings),
+        LocalJob::for_slurm(text.into(), &job.request, job.size.resources, None, settings),
     ))
 }
 

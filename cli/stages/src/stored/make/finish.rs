@@ -23,7 +23,7 @@ use lote_jobs::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
 use lote_jobs::follow::pruning::{PruneOutcome, Pruning};
 use lote_jobs::follow::stored_files;
 use lote_jobs::local_programs;
-use lote_jobs::submit::JobDescription;
+use lote_jobs::submit::LocalJob;
 use lote_jobs::submit::submitter::CreatedJob;
 use lote_terminal::note;
 use lote_terminal::output::OutputFormat;
@@ -58,7 +58,7 @@ pub(super) struct SubmittedStage {
 impl SubmittedStage {
     pub async fn submit(
         client: &Client,
-        job: &JobDescription,
+        job: &LocalJob,
         stage: StageId,
         mut pending: PendingJob,
         unclaimed_mirror: Option<MirrorContents>,

@@ -48,6 +48,7 @@ pub(super) fn job_since(job: &JobSpec) -> ClusterVersion {
         allow_task_preemption: _,
         environment: _,
         inherited_variables,
+        description,
         metadata: _,
         is_resumed: _,
         may_idle: _,
@@ -65,6 +66,7 @@ pub(super) fn job_since(job: &JobSpec) -> ClusterVersion {
         preparation.as_ref().map(|task| task_since(&task.spec)),
         release.as_ref().map(|task| task_since(&task.spec)),
         inherited_variables.is_some().then_some(ClusterVersion::V20),
+        description.is_some().then_some(ClusterVersion::V20),
     ];
     parts.into_iter().flatten().max().unwrap_or(OLDEST)
 }

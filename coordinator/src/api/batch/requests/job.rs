@@ -48,6 +48,7 @@ pub fn spec(job: &mut ValidatedObject, id: JobId) -> Result<JobSpec, Error> {
     Ok(JobSpec {
         slurm: None,
         is_partial: false,
+        description: None,
         later_owner_id: None,
         met_dependencies: None,
         faults: Default::default(),

@@ -172,6 +172,7 @@ fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error
         // A schedule's job never has these.
         start: _,
         met_dependencies: _,
+        description: _,
         retry_of: _,
         is_resumed: _,
         slurm: _,

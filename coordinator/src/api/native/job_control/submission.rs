@@ -47,7 +47,7 @@ use lote_core::state::{
 };
 use lote_types::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
 use lote_types::spec::process::TREE_FILE;
-use lote_types::spec::{GrantedStore, JobPatch, JobSpec};
+use lote_types::spec::{GrantedStore, JobPatch, JobSpec, StoredDescription};
 use serde::Serialize;
 use serde_json::Value;
 use specs::SubmissionSpecs;
@@ -220,6 +220,9 @@ async fn complete_specs<'a>(
     {
         process.batch_script = None;
     }
+    if version >= ClusterVersion::V20 {
+        specs.job.description = accepted_description(submission, &specs.job);
+    }
     if let Some(stored) = &mut specs.job.stored {
         stored.checks_at_launch = AwaitedJobs::of(&submission.start) == AwaitedJobs::Whole;
     }
@@ -261,6 +264,14 @@ async fn complete_specs<'a>(
         }
     }
     Ok(specs)
+}
+
+/// A job keeps its description unless that could make it too large for a command.
+fn accepted_description(submission: &Submission, job: &JobSpec) -> Option<StoredDescription> {
+    let description = submission.process.description.as_ref()?;
+    let is_accepted = description.as_json().len() <= StoredDescription::BYTES_MAX
+        && estimate_size(job) + estimate_size(description) <= COMMAND_BYTES_MAX / 2;
+    is_accepted.then(|| description.clone())
 }
 
 /// Does what follows the last request of a submission, and returns the warnings.

@@ -220,7 +220,7 @@ pub fn only_task<'a>(cluster: &'a Cluster, job: &JobRecord) -> Option<&'a TaskRe
 
 /// The time limit of a job's tasks. An open task is asked first, because a change of the limit
 /// leaves out the ended ones.
-pub(in crate::api::native) fn time_limit_ms(cluster: &Cluster, job: &JobRecord) -> Option<u64> {
+pub fn time_limit_ms(cluster: &Cluster, job: &JobRecord) -> Option<u64> {
     let run = cluster.current_run(job).key;
     let mut open = cluster
         .tasks_on_nodes(run, TaskKey::default())

@@ -6,7 +6,9 @@
 
 use super::Reader;
 use crate::shell_line::words::{children, has_unescaped, is_literal, unquote};
-use crate::shell_line::{Context, PipeWriter, Quoting, UnclearSyntax};
+use crate::shell_line::{
+    Context, PipeWriter, Quoting, Redirection, RedirectionKind, UnclearSyntax,
+};
 use tree_sitter::Node;
 
 /// The nodes that only group the tokens of statements.
@@ -131,7 +133,9 @@ impl Reader<'_, '_> {
                     let mut cursor = token.walk();
                     let mut targets = token.children_by_field_name("destination", &mut cursor);
                     let target = targets.next();
-                    self.line.other_words.extend(target.map(|file| unquote(file, self.line.text)));
+                    if let Some(target) = target {
+                        self.note_redirection(*token, target);
+                    }
 
                     let target = target.filter(|_| self.replaces_output(*token));
                     replaced_files.extend(target.filter(|file| is_literal(*file, self.masked)));
@@ -160,6 +164,20 @@ impl Reader<'_, '_> {
             self.line.commands.push(words);
         }
         Ok(())
+    }
+
+    fn note_redirection(&mut self, redirection: Node<'_>, target: Node<'_>) {
+        // The masked text has other operators.
+        let before_target = &self.line.text[redirection.start_byte()..target.start_byte()];
+        let kind = match before_target.trim_start_matches(char::is_numeric).trim() {
+            "<" => RedirectionKind::Read,
+            ">" | ">|" | "&>" => RedirectionKind::Replace,
+            _ => RedirectionKind::Other,
+        };
+
+        let target = unquote(target, self.line.text);
+        let position = self.line.commands.len();
+        self.line.redirections.push(Redirection { target, kind, position });
     }
 
     /// Whether a redirection replaces a file with standard output or standard error.

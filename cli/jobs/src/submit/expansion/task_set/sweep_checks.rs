@@ -6,10 +6,10 @@ mod redirections;
 
 pub use redirections::refuse_overwriting;
 
-use crate::submit::description::command_source::CommandSource;
 use crate::submit::expansion::task_set::Sweep;
+use crate::submit::local_job::command_source::CommandSource;
 use crate::submit::options::slurm::parse_directives;
-use crate::submit::{JobDescription, TaskTemplate};
+use crate::submit::{LocalJob, TaskTemplate};
 use anyhow::bail;
 use lote_sweeps::shell_line::ShellLine;
 use lote_sweeps::templates::SweepTemplates;
@@ -27,7 +27,7 @@ pub struct SweepFindings {
 impl SweepFindings {
     /// A dry run does not find out where the tasks run, so it can only warn.
     fn new(
-        job: &JobDescription,
+        job: &LocalJob,
         mut warnings: Vec<String>,
         overwritten_file: Option<String>,
     ) -> SweepFindings {
@@ -38,7 +38,7 @@ impl SweepFindings {
     }
 }
 
-pub fn check_list(job: &JobDescription, sweep: &Sweep) -> anyhow::Result<SweepFindings> {
+pub fn check_list(job: &LocalJob, sweep: &Sweep) -> anyhow::Result<SweepFindings> {
     let tasks = &job.tasks;
     let rows = || (1..).zip(&sweep.list.entries);
     let mut outputs = replaced_outputs(&sweep.templates.output);
@@ -57,7 +57,7 @@ pub fn check_list(job: &JobDescription, sweep: &Sweep) -> anyhow::Result<SweepFi
 
 /// Checks a range or a single task.
 pub fn check_without_list(
-    job: &JobDescription,
+    job: &LocalJob,
     templates: &SweepTemplates,
     is_input_piped: bool,
 ) -> anyhow::Result<SweepFindings> {

@@ -114,16 +114,6 @@ fn output_file(url: &str, pattern: &str, job: &str, task: &str) -> Result<Output
     })
 }
 
-/// The container of a file that `--store` gave to this task; `None` if the file has another form.
-pub fn store_container<'a>(file: &'a OutputFile, job: &str, task: &str) -> Option<&'a str> {
-    if output_file(&file.destination.url, &file.pattern, job, task).ok()? != *file {
-        return None;
-    }
-
-    let (address, _signature) = file.destination.url.split_once('?')?;
-    address.rsplit('/').next()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,9 +130,5 @@ mod tests {
             }),
             None
         );
-
-        let file = output_file("http://h/a/frames?sig=x", "out/*.png", "job", "7").unwrap();
-        assert_eq!(store_container(&file, "job", "7"), Some("frames"));
-        assert_eq!(store_container(&file, "job", "8"), None);
     }
 }

@@ -316,7 +316,7 @@ impl<'a> SubmissionSpecs<'a> {
 
 /// Whether a new job's tasks keep running when their worker is cut off. `chosen` is the job's
 /// option, or else its pool's rule.
-pub fn outlives_lease(job: &JobSpec, chosen: Option<IfCutOff>) -> bool {
+fn outlives_lease(job: &JobSpec, chosen: Option<IfCutOff>) -> bool {
     let is_personal = job.slurm.is_some() || job.owner().is_some();
     chosen.map_or(is_personal, |chosen| chosen == IfCutOff::Run)
 }

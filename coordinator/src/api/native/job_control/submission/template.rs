@@ -282,6 +282,7 @@ fn process_settings(submission: &Submission) -> Option<Box<ProcessSettings>> {
         warns_of_requeue,
         implied_variables: Default::default(),
         inherited_variables: Vec::new(),
+        description: None,
         ..submission.process.clone()
     };
     (process != ProcessSettings::default()).then(|| Box::new(process))

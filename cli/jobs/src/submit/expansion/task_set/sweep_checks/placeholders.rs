@@ -2,8 +2,8 @@
 //! Pure.
 
 use crate::submit::TaskTemplate;
-use crate::submit::description::command_source::{CommandSource, is_empty_command};
 use crate::submit::expansion::task_set::Sweep;
+use crate::submit::local_job::command_source::{CommandSource, is_empty_command};
 use lote_api::job_control::submission::warnings::find_variables;
 use lote_sweeps::column_names;
 use lote_sweeps::programs::{SHELLS, program_name};

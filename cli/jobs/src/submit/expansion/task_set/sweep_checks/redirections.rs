@@ -1,8 +1,8 @@
 //! Finds a file that several tasks of a sweep certainly replace with `>`.
 
 use super::{find_duplicate, is_device};
-use crate::submit::JobDescription;
-use crate::submit::description::command_source::CommandSource;
+use crate::submit::LocalJob;
+use crate::submit::local_job::command_source::CommandSource;
 use anyhow::bail;
 use lote_sweeps::programs::find_shell_script;
 use lote_sweeps::shell_line::ShellLine;
@@ -13,7 +13,7 @@ use std::path::{Component, Path, PathBuf};
 /// What a pool with `--private-tmp` gives each task for itself.
 const PRIVATE_FOLDERS: [&str; 2] = ["/tmp", "/dev/shm"];
 
-pub fn find_in_array(job: &JobDescription, command: &[String]) -> Option<String> {
+pub fn find_in_array(job: &LocalJob, command: &[String]) -> Option<String> {
     if !may_collide(job) {
         return None;
     }
@@ -22,7 +22,7 @@ pub fn find_in_array(job: &JobDescription, command: &[String]) -> Option<String>
     line.replaced_files().iter().find(|path| !has_placeholder(path) && !is_device(path)).cloned()
 }
 
-pub fn find_in_list(job: &JobDescription, list: &SweepList) -> Option<String> {
+pub fn find_in_list(job: &LocalJob, list: &SweepList) -> Option<String> {
     if !may_collide(job) {
         return None;
     }
@@ -42,7 +42,7 @@ pub fn find_in_list(job: &JobDescription, list: &SweepList) -> Option<String> {
 }
 
 /// Tasks that run one at a time do what a plain loop does.
-fn may_collide(job: &JobDescription) -> bool {
+fn may_collide(job: &LocalJob) -> bool {
     let has_own_folders = job.wants_scratch_folder() && !job.place.is_shared();
     !has_own_folders && job.settings.max_parallel != Some(1)
 }

@@ -1,4 +1,6 @@
-//! The description of a job, which every submitting command builds, and which all later steps read.
+//! A job as this machine knows it: its options, with the paths and variables that have yet to be
+//! read. Every submitting command builds one, and the later steps turn it into the plain
+//! description of [`lote_api::job_control::description`].
 
 pub mod command_source;
 mod inputs;
@@ -22,7 +24,7 @@ use super::options::start_conditions::{AfterSpec, StartArguments};
 use super::options::store_option::StoreArguments;
 use super::options::typed_options::TypedOptions;
 use anyhow::{bail, ensure};
-use lote_api::job_control::submission::Submission;
+use lote_api::job_control::description::JobSettings;
 use lote_api::stored_jobs::local_facts::{Locale, StageOrigin};
 use lote_api::stored_jobs::{checks, has_stored_paths};
 use lote_client::Client;
@@ -30,22 +32,27 @@ use lote_client::common_options::ClientOptions;
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::identity::secret_arguments;
 use lote_client::jobs::reference;
-use lote_files::sent_files::FileOptions;
-use lote_files::snapshot::SnapshotArguments;
+use lote_files::sent_files::FilesToSend;
+use lote_files::snapshot::SnapshotRequest;
+use lote_types::model::Terminal;
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Default)]
-pub struct JobDescription {
+pub struct LocalJob {
     /// `None` until one is generated.
     pub id: Option<String>,
     pub tasks: TaskTemplate,
     pub inputs: JobInputs,
     /// The script that the job runs, unless it comes from Slurm's commands.
     pub script: Option<SubmittedScript>,
-    /// The members of the submission that come straight from options.
-    pub settings: Submission,
+    /// The settings that come straight from options.
+    pub settings: JobSettings,
+    /// Set by `lote shell`, and by Slurm's interactive commands.
+    pub terminal: Option<Terminal>,
+    /// Set for a stage in the user's folder: the word with which its journals' names begin.
+    pub journal: Option<Box<str>>,
 
     /// Whether the job's inputs and results are named files in the cluster's storage.
     pub is_stored: bool,
@@ -72,8 +79,8 @@ pub struct JobDescription {
     pub when: StartArguments,
     pub notify: Option<String>,
 
-    pub files: FileOptions,
-    pub snapshot: SnapshotArguments,
+    pub files: FilesToSend,
+    pub snapshot: SnapshotRequest,
     pub store: StoreArguments,
     pub collect: Vec<String>,
     pub common: ClientOptions,
@@ -128,8 +135,8 @@ impl TaskTemplate {
 
 impl SubmitArguments {
     /// First re-executes the program if the arguments contain a secret. The description is complete
-    /// after [`JobDescription::read_sources`].
-    pub fn into_description(self) -> anyhow::Result<JobDescription> {
+    /// after [`LocalJob::read_sources`].
+    pub fn into_local_job(self) -> anyhow::Result<LocalJob> {
         if self.notify.as_deref().is_some_and(notify::is_url) {
             secret_arguments::hide_argument("--notify", notify::VARIABLE, self.command.len())?;
         }
@@ -162,12 +169,11 @@ impl SubmitArguments {
         };
         tasks.add_shell()?;
 
-        let settings = Submission {
+        let settings = JobSettings {
             name: self.name,
             dry_run: self.dry_run,
             image: self.image,
             packages: self.packages,
-            sent: inputs.earlier_files().cloned(),
             slots: Some(self.slots),
             request: self.wants.request(),
             hosts: self.wants.hosts(),
@@ -181,15 +187,17 @@ impl SubmitArguments {
             keep: self.keep,
             output_time_s: self.keep_output.map(|Seconds(seconds)| seconds),
             share: self.share,
-            ..Submission::default()
+            ..JobSettings::default()
         };
 
-        Ok(JobDescription {
+        Ok(LocalJob {
             id: self.id,
             tasks,
             inputs,
             script: None,
             settings,
+            terminal: None,
+            journal: None,
             is_stored,
             resumes: self.resume,
             waits: self.wait,
@@ -207,8 +215,8 @@ impl SubmitArguments {
             after: self.after,
             when: self.when,
             notify: self.notify,
-            files: self.files,
-            snapshot: self.snapshot,
+            files: self.files.into(),
+            snapshot: self.snapshot.into(),
             store: self.store,
             collect: self.collect,
             common: self.common,
@@ -216,7 +224,7 @@ impl SubmitArguments {
     }
 }
 
-impl JobDescription {
+impl LocalJob {
     /// A job from Slurm's commands. `resources` is its request for each machine.
     pub fn for_slurm(
         script: Vec<u8>,
@@ -224,11 +232,11 @@ impl JobDescription {
         resources: ResourceArguments,
         pool: Option<String>,
         slurm: SlurmSettings,
-    ) -> JobDescription {
+    ) -> LocalJob {
         let name = Some(slurm.order.name.clone());
-        let mut job = JobDescription {
+        let mut job = LocalJob {
             tasks: TaskTemplate { input: Some(script), ..TaskTemplate::default() },
-            settings: Submission { name, slots: Some(1), ..Submission::default() },
+            settings: JobSettings { name, slots: Some(1), ..JobSettings::default() },
             pool,
             place: PlaceArguments::for_sbatch(
                 PathBuf::from(&slurm.order.work_dir),
@@ -237,7 +245,7 @@ impl JobDescription {
             remote: RemoteArguments::new(slurm.remotes.clone()),
             slurm: Some(slurm),
             common: ClientOptions::from_environment(),
-            ..JobDescription::default()
+            ..LocalJob::default()
         };
         job.apply_slurm_request(request, resources);
         job

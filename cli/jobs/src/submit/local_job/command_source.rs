@@ -3,6 +3,7 @@
 use crate::submit::{SubmitArguments, TaskTemplate};
 use crate::submit::{lists, stdin};
 use anyhow::{bail, ensure};
+use lote_api::job_control::description::tasks::Shell;
 use std::io::IsTerminal;
 
 /// What the tasks of a job run.
@@ -22,13 +23,6 @@ pub enum CommandSource {
 /// Whether a shell has nothing to run in this text, because it has only blanks and comments.
 pub fn is_empty_command(text: &str) -> bool {
     text.lines().map(str::trim_start).all(|line| line.is_empty() || line.starts_with('#'))
-}
-
-/// The command that runs a line of shell.
-pub(in crate::submit) fn shell_command(line: &str, has_image: bool) -> Vec<String> {
-    // Many images have no bash.
-    let shell = if has_image { "/bin/sh" } else { "bash" };
-    [shell, "-c", line].map(str::to_owned).into()
 }
 
 impl SubmitArguments {
@@ -96,6 +90,10 @@ impl SubmitArguments {
 }
 
 impl TaskTemplate {
+    pub(in crate::submit) fn shell(&self) -> Shell {
+        Shell::for_job(self.has_image)
+    }
+
     /// Reads standard input if it is the script or the command's input.
     pub(in crate::submit) fn read_input(&self) -> anyhow::Result<Option<Vec<u8>>> {
         if self.source == CommandSource::Script {
@@ -133,7 +131,7 @@ impl TaskTemplate {
             "there is nothing to run: the --shell argument contains no command"
         );
 
-        let words = shell_command(line, self.has_image);
+        let words = self.shell().command(line);
         self.command.splice(..0, words);
         Ok(())
     }
