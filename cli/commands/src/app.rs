@@ -71,7 +71,9 @@ pub enum PackageCommand {
         /// Version of the package
         #[arg(id = "package-version", value_name = "VERSION")]
         version: PackageVersion,
-        /// Folder or zip archive to upload
+        /// Folder or zip archive to upload. In a folder, Lote follows symbolic links, and leaves
+        /// out empty folders and the keys of clusters. To keep links, upload an archive from `zip
+        /// -ry`
         #[arg(value_name = "PATH")]
         zip: PathBuf,
         /// Make this the application's default version.

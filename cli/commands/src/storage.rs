@@ -117,7 +117,7 @@ pub enum StorageCommand {
 pub struct CopyOptions {
     /// After copying a local folder to a `lote:` path, delete the stored files that the folder no
     /// longer has. Asks first, unless a copied file has the same content. Keeps stored jobs'
-    /// results
+    /// results. It also keeps the files below an empty folder, which may be a mount point
     #[arg(long)]
     delete: bool,
     /// List what would be copied and deleted, and change nothing

@@ -1,4 +1,4 @@
-//! `lote doctor`: checks each machine with real tasks (`docs/guides/doctor.md`).
+//! `lote doctor`: checks each machine with real tasks (`docs/reference/troubleshooting.md`).
 //!
 //! ```text
 //! machines ─► checks ─► runner ─► a job on the machine ─► probes

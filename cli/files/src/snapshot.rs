@@ -61,7 +61,9 @@ pub struct SnapshotArguments {
     #[arg(long, value_name = "FOLDER")]
     with: Vec<PathBuf>,
     /// While a task runs in a copy (snapshot) of your folder, copy the matching files back every
-    /// minute, e.g. `runs/` or '*.ckpt'. Can also be set with LOTE_SYNC, with `:` between patterns
+    /// minute, e.g. `runs/` or '*.ckpt'. Can also be set with LOTE_SYNC, with `:` between patterns.
+    /// Patterns have the syntax of `.gitignore`, and `.` is the whole folder. Large files are
+    /// copied less often
     #[arg(long, value_name = "PATTERN")]
     sync: Vec<String>,
 }

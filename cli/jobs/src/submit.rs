@@ -83,11 +83,12 @@ pub struct SubmitArguments {
     /// `lote pool set --default`, or else the oldest that a user created]
     #[arg(long)]
     pool: Option<String>,
-    /// Name to show in the queue; it does not have to be unique
+    /// Name to show in the queue; it does not have to be unique. It becomes the beginning of the
+    /// job's id, which all users of the cluster can see
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: Option<String>,
     /// Run this command line with bash, so that pipes and redirections work: 'sort {} > {.}.out'.
-    /// Lote quotes the values that replace placeholders
+    /// Lote quotes the values that replace placeholders. With --image, the line runs with sh
     #[arg(
         long,
         value_name = "LINE",
@@ -101,12 +102,15 @@ pub struct SubmitArguments {
     #[arg(long)]
     id: Option<String>,
     /// Continue the job with this --id, and run only the tasks that are new, have changed or have
-    /// failed. With `lote:` paths, Lote compares what tasks read and store; otherwise it
-    /// compares the commands, and refuses to keep tasks that had another script
+    /// failed. With `lote:` paths, Lote compares what tasks read and store; otherwise it compares
+    /// the commands, and refuses to keep tasks that had another script. A job can have 100 retries
+    /// and resumes in total
     #[arg(long, requires = "id")]
     resume: bool,
     /// When the job has succeeded, delete its obsolete results: those whose inputs are gone, and
-    /// those that a task no longer makes. Needs `lote:` paths, --store, --resume and --wait
+    /// those that a task no longer makes. Needs `lote:` paths, --store, --resume and --wait. The
+    /// results of removed rows and of earlier commands are never pruned. If more than half of the
+    /// results would go, Lote asks first. Do not prune if you delete inputs to save space
     #[arg(long, requires_all = ["resume", "wait", "patterns"])]
     pub prune: bool,
     /// Accept the results of this earlier stage although it has failed or is outdated; can be
@@ -116,7 +120,8 @@ pub struct SubmitArguments {
     #[command(flatten)]
     observe: ObserveArguments,
     /// Run one task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. The number
-    /// replaces `{}` in the command, and is also in LOTE_ARRAY_INDEX
+    /// replaces `{}` in the command, and is also in LOTE_ARRAY_INDEX. Tasks also get
+    /// SLURM_ARRAY_TASK_ID and Slurm's other array variables
     #[arg(long)]
     array: Option<TaskNumbers>,
     #[command(flatten)]
@@ -133,12 +138,15 @@ pub struct SubmitArguments {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     slots: u16,
     /// How many times to retry a task that exits with a non-zero code; -1 retries until it
-    /// succeeds. A task that reaches its --time-limit is not retried.
+    /// succeeds. A task that reaches its --time-limit is not retried. After a failure within 10
+    /// seconds, the retry waits up to 5 minutes for another machine. After a longer run, it prefers
+    /// the same machine, which may have a checkpoint
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i32).range(-1..))]
     retries: i32,
     /// Cancel the remaining tasks once this many tasks have failed and used up their --retries. You
-    /// can run the cancelled tasks later with `lote retry`
+    /// can run the cancelled tasks later with `lote retry`. In that retry, tasks that fail a second
+    /// time do not count
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..).try_map(NonZeroU32::try_from))]
     max_failures: Option<NonZeroU32>,
@@ -149,13 +157,16 @@ pub struct SubmitArguments {
     /// Start after another job: `JOB` or `JOB:ok` if it succeeds, `JOB:failed` if it fails,
     /// `JOB:any` in either case, `JOB:started` once all its tasks have started. `JOB/TASK` waits
     /// for a single task. With `JOB:each`, each task starts when the task with the same number in
-    /// JOB has succeeded
+    /// JOB has succeeded. A job can have up to 100 dependencies, and LOTE_AFTER tells its tasks how
+    /// they ended
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
     after: Vec<AfterSpec>,
     #[command(flatten)]
     when: start_conditions::StartArguments,
     /// When the job ends, run this shell command on a node, or send a POST request to this URL. The
-    /// command receives the job's result in the variable LOTE_AFTER
+    /// command receives the job's result in the variable LOTE_AFTER. A URL receives it as the JSON
+    /// member `text`; for Discord, end the URL with /slack. The notification is a job of its own,
+    /// which waits for a free core and has five retries
     #[arg(long, value_name = "COMMAND|URL", env = notify::VARIABLE, hide_env_values = true)]
     notify: Option<String>,
     /// Maximum number of tasks that run at once [default: no limit]
@@ -196,7 +207,8 @@ pub struct SubmitArguments {
     pub files: FileOptions,
     /// Give each task a local or stored file or folder, e.g. `./ref.fa`, './reads/{sample}.fq' or
     /// `lote:genome/`; can be repeated. `ref=lote:genome/` places the files in the folder `ref`. In
-    /// a job without any `./` or `lote:` path, a final `*` matches the rest of a name
+    /// a job without any `./` or `lote:` path, a final `*` matches the rest of a name. A missing
+    /// input fails its task, but '.=lote:reads/{r2}' is skipped if the cell is empty
     #[arg(long = "input", value_name = "./PATH|lote:PATH")]
     pub inputs: Vec<String>,
     #[command(flatten)]
@@ -204,14 +216,16 @@ pub struct SubmitArguments {
     #[command(flatten)]
     pub output: output::OutputArguments,
     /// Send standard input to the command. A job of one task gets the data of a shell's pipeline
-    /// even without this option
+    /// even without this option. In a sweep, this option gives the data to every task
     #[arg(long)]
     stdin: bool,
     /// Do not read standard input, e.g. inside a shell loop that reads from it
     #[arg(short = 'n', long, conflicts_with = "stdin")]
     no_stdin: bool,
     /// Download matching files when the job ends, e.g. `out/*.png`. If the job has several tasks,
-    /// each gets its own folder
+    /// each gets its own folder. Unchanged inputs are skipped. The command exits with 1 if a file
+    /// is missing, or if you have changed the local file since the submission; that file is not
+    /// replaced
     #[arg(long, value_name = "PATTERN")]
     collect: Vec<String>,
     /// Wait for the job to finish, and show its progress.

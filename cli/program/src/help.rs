@@ -22,20 +22,17 @@ const ABOUT_INDENT: usize = 15;
 /// The display order of global options: last among the general options.
 const LAST_DISPLAY_ORDER: usize = 1_000;
 
-/// All commands that are shown, each in one group.
+/// All commands that are shown, each in one group. The first group has those that most users need.
 const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
     (
-        "Run the workflow of Azure Batch (`lote docs workflow`)",
-        &["storage", "app", "pool", "make", "submit", "wait", "azure"],
-    ),
-    (
-        "Run commands",
+        "Everyday commands (`lote docs workstation`)",
         &[
-            "run", "queue", "logs", "show", "retry", "cancel", "job", "shell", "forward",
-            "schedule", "slurm",
+            "up", "submit", "make", "run", "queue", "logs", "show", "wait", "retry", "cancel",
+            "down", "docs",
         ],
     ),
-    ("Start and extend a queue", &["up", "down", "remote", "demo"]),
+    ("More ways to run jobs", &["job", "shell", "forward", "schedule", "remote", "slurm", "azure"]),
+    ("Work on stored files (`lote docs workflow`)", &["storage", "app", "pool"]),
     ("Monitor and troubleshoot", &["status", "doctor", "usage", "events", "inspect", "console"]),
     ("Sign in", &["login", "logout", "whoami"]),
     ("Share the machines", &["fairshare", "limit", "person"]),
@@ -57,12 +54,16 @@ const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
             "upgrade",
         ],
     ),
-    ("Other commands", &["docs", "sim", "completion", "help"]),
+    ("Other commands", &["demo", "sim", "completion", "help"]),
 ];
 
 /// Options of `lote submit` and similar commands, by their ids, grouped by what a user wants to do.
 const OPTION_GROUPS: [(&str, &[&str]); 10] = [
     ("Submit and follow the job", &["name", "id", "shell", "dry_run", "wait", "notify", "share"]),
+    (
+        "Request resources for each task",
+        &["cores", "memory", "gpus", "time_limit", "exclusive", "slots", "needs"],
+    ),
     (
         "Run many tasks",
         &[
@@ -80,10 +81,6 @@ const OPTION_GROUPS: [(&str, &[&str]); 10] = [
             "ignore",
             "no_observe",
         ],
-    ),
-    (
-        "Request resources for each task",
-        &["cores", "memory", "gpus", "time_limit", "exclusive", "slots", "needs"],
     ),
     ("Choose the working directory", &["here", "with", "bring", "sync", "cwd"]),
     (

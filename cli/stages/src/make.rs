@@ -69,7 +69,8 @@ pub struct MakeArguments {
     #[arg(long)]
     force: bool,
     /// Go on without the tasks whose command fails: set their old results aside, and exit with 0 if
-    /// some task has succeeded. Later stages name the skipped inputs
+    /// some task has succeeded. Later stages name the skipped inputs. Each run of the stage tries
+    /// them again
     #[arg(long)]
     skip_failed: bool,
     /// Move all results of this stage to .lote-make/old/, and forget the stage

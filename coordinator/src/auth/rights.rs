@@ -1,5 +1,5 @@
 //! Authorization rules: one table for the Batch API, the routes under `/lote`, Blob Storage and the
-//! console. `docs/concepts/security.md` documents the table for users. All functions are pure.
+//! console. `docs/guides/security.md` documents the table for users. All functions are pure.
 
 use lote_types::model::Owner;
 
@@ -151,7 +151,7 @@ pub fn refusal_message(
 mod tests {
     use super::*;
 
-    /// Checks the table in `docs/concepts/security.md`, and the rights of account keys on persons'
+    /// Checks the table in `docs/guides/security.md`, and the rights of account keys on persons'
     /// jobs.
     #[test]
     fn the_table() {

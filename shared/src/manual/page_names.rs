@@ -29,8 +29,8 @@ mod tests {
         let manual = from_checkout().unwrap();
         let found = |query| manual.find_page(query).map(|(path, _)| page_name(path));
 
-        assert_eq!(found("docs/concepts/security.md"), Some("concepts/security"));
-        assert_eq!(found("jobs"), Some("reference/jobs"));
+        assert_eq!(found("docs/guides/security.md"), Some("guides/security"));
+        assert_eq!(found("limits"), Some("reference/limits"));
         assert_eq!(found("tests/cluster/README.md"), None);
     }
 }

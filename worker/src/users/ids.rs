@@ -115,7 +115,7 @@ impl IdClaims {
             self.fault = self.claim(usual).err().map(|error| {
                 let message = format!(
                     "tasks of new pools and new users will fail, because no user id can be \
-                     assigned to them: {error}; see `lote docs requirements`"
+                     assigned to them: {error}; see `lote docs install`"
                 );
                 MachineFault::fatal(FaultSubject::Users, &message)
             });

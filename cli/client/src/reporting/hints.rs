@@ -16,7 +16,7 @@ pub fn explain_url(path: &str) -> Option<String> {
     is_url.then(|| {
         format!(
             "`{address}` is a URL, but Lote takes only local and stored files; `lote docs \
-             outside-data` shows how to copy from S3 or a web server with rclone"
+             stored-jobs` shows how to copy from S3 or a web server with rclone"
         )
     })
 }

@@ -22,7 +22,9 @@ pub enum LimitCommand {
     ///
     /// `lote limit set cores 64 --account NAME` limits the cores of all nodes of an account.
     Set {
-        /// Name of the limit, made of letters, digits, `-`, `_` and `.`
+        /// Name of the limit, made of letters, digits, `-`, `_` and `.`. With --each, `cores`,
+        /// `memory` and `gpus` make a user's further tasks wait, while `open-jobs`,
+        /// `waiting-tasks`, `storage`, `shells` and `connections` refuse further requests
         name: String,
         /// Maximum number of tasks that run at once under this limit; with --account, of cores
         #[arg(required_unless_present = "each")]

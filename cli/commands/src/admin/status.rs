@@ -50,7 +50,8 @@ pub struct StatusArguments {
     #[arg(long)]
     check: bool,
     /// Wait until it is safe to stop or replace the next coordinator: all coordinators can vote,
-    /// and all files are fully replicated
+    /// and all files are fully replicated. An operator's --wait counts the copies again, which
+    /// plain `lote status` does not
     #[arg(long, conflicts_with = "check")]
     wait: bool,
     /// Wait no longer than this, e.g. 90s, 10m, 1h [default: no limit]

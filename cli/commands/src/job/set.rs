@@ -25,7 +25,9 @@ use std::str::FromStr;
 pub struct JobSetArguments {
     /// Id of the job, @NUMBER or @last
     job: String,
-    /// Time limit of each waiting or running task, counted from its start, e.g. 10m, 1h, 2d
+    /// Time limit of each waiting or running task, counted from its start, e.g. 10m, 1h, 2d. Only
+    /// operators can exceed the pool's --max-time, or the start of a reservation on the task's
+    /// machine
     #[arg(long, value_name = "TIME")]
     task_time_limit: Option<Seconds>,
     #[command(flatten)]

@@ -66,7 +66,8 @@ pub struct PoolSetArguments {
     /// Time limit of new tasks that do not specify one, e.g. 4h, or `none`
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     default_time: Option<RuleValue<u32>>,
-    /// Maximum time limit of new tasks, e.g. 7d, or `none`
+    /// Maximum time limit of new tasks, e.g. 7d, or `none`. Without --default-time, this is also
+    /// the limit of tasks that specify none
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     max_time: Option<RuleValue<u32>>,
     /// Memory per core for new jobs that do not request memory, e.g. 4G, or `none`
@@ -90,7 +91,10 @@ pub struct PoolSetArguments {
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     preemptible_qos: Option<Vec<String>>,
     /// Stop a task whose GPUs have been idle for this long, e.g. 2h, if stopping it lets another
-    /// job start. `none` turns this off
+    /// job start. `none` turns this off. A task is idle if its GPUs have no load and no change in
+    /// memory, it uses at most half a core, transfers at most 1 MiB a second, and gets no input. It
+    /// is warned after half the time, and is not requeued. The setting applies to tasks that start
+    /// afterwards
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     reclaim_idle: Option<RuleValue<u32>>,
     /// Once a job has waited this long, it moves to the front of the queue regardless of fair
@@ -108,7 +112,8 @@ pub struct PoolSetArguments {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     wait_for_machine: Option<RuleValue<u32>>,
     /// Give each task its own /tmp and /dev/shm, which are removed when the task ends. This
-    /// requires workers that run as root
+    /// requires workers that run as root. The task's /tmp is on the disk of the worker's data
+    /// folder
     #[arg(
         long,
         value_name = "BOOL",

@@ -21,7 +21,7 @@ pub fn check(health: &ClusterHealth, arguments: &DoctorArguments) -> Vec<Finding
     let is_whole_cluster = arguments.host.is_empty() && arguments.pool.is_none();
 
     let judge = |(kind, problem): (&String, &String)| {
-        let remedy = format!("look up `{kind}` in `lote docs monitoring`");
+        let remedy = format!("look up `{kind}` in `lote docs troubleshooting`");
         let outcome = if is_whole_cluster && !WARNING_KINDS.contains(&kind.as_str()) {
             CheckOutcome::failed(problem, remedy)
         } else {

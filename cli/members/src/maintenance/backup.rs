@@ -71,7 +71,8 @@ pub struct BackupArguments {
     #[arg(required_unless_present = "forget_schedule")]
     destination: Option<PathBuf>,
     /// Create the backup in a new subfolder of the destination, and keep only this many of the
-    /// newest such backups
+    /// newest such backups. Older ones are deleted only when the new one is complete. Unchanged
+    /// files are hard links, so damage to one affects all of these backups
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     /// Tell Lote how often your own timer runs this backup, e.g. 1d. `lote status` then warns if a

@@ -97,7 +97,9 @@ pub struct CoordinatorArguments {
     #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
     pub storage_grace_seconds: Option<u64>,
     /// Shell command to run whenever the first line of `lote status` changes. The command receives
-    /// the new line in LOTE_STATUS
+    /// the new line in LOTE_STATUS. LOTE_STATUS_KINDS lists the kinds of problem. The command runs
+    /// once a status has lasted for 5 to 10 seconds, but not if only a number changes. If it fails
+    /// or takes over a minute, it is tried again
     #[arg(long, env = "LOTE_STATUS_COMMAND", value_name = "COMMAND")]
     pub status_command: Option<String>,
 }
@@ -177,18 +179,22 @@ pub struct WorkerArguments {
     #[arg(value_name = "[SYSTEM=]IMAGE", value_delimiter = ',')]
     pub node_image: Vec<String>,
     /// Shell command that checks this machine's health. If it fails, the machine is drained until
-    /// the check passes three times in a row
+    /// the check passes three times in a row. The check also runs when the worker starts, and may
+    /// take up to a minute
     #[arg(long, env = "LOTE_HEALTH_CHECK", value_name = "COMMAND")]
     pub health_check: Option<String>,
     /// Seconds between health checks [default: 60]
     #[arg(long, env = "LOTE_HEALTH_CHECK_SECONDS", value_name = "SECONDS")]
     pub health_check_seconds: Option<NonZeroU32>,
     /// Shell command to run before each task, with LOTE_JOB_NUMBER and LOTE_JOB_OWNER set. If it
-    /// fails, the machine is drained and the task starts elsewhere
+    /// fails, the machine is drained and the task starts elsewhere. If the same user's prolog fails
+    /// on a second machine, the job is held instead. The command runs as the worker's user, for at
+    /// most five minutes
     #[arg(long, env = "LOTE_PROLOG", value_name = "COMMAND")]
     pub prolog: Option<String>,
     /// Shell command to run after each task, with the same variables as --prolog. If it fails, the
-    /// machine is drained
+    /// machine is drained. The command may take up to five minutes, and follows every prolog, even
+    /// after a reboot
     #[arg(long, env = "LOTE_EPILOG", value_name = "COMMAND")]
     pub epilog: Option<String>,
     /// Shell command that `lote host reboot` runs to reboot this machine, such as

@@ -12,7 +12,7 @@ pub struct UserArguments {
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
     /// Run the tasks of an account in this Unix group (a name or an id), so that they can use the
-    /// group's shared folders; may be repeated. Needs root (see `lote docs nfs`)
+    /// group's shared folders; may be repeated. Needs root (see `lote docs lab`)
     #[arg(long, env = "LOTE_ACCOUNT_GROUP", value_name = "ACCOUNT=GROUP", value_delimiter = ',')]
     pub account_group: Vec<String>,
     /// Let Azure Batch clients create user accounts on nodes. These users log in through the

@@ -11,7 +11,7 @@ const INTRODUCTION: &str = "\
 
 `cargo xtask docs` generates this page from the program's help. Every command takes `--help`. Most \
 take `--data-dir FOLDER`, the folder with the cluster's settings \
-([the default](personal-queue.md#which-cluster-a-command-uses)), and `--output json` for programs.
+([the default](../guides/workstation.md#which-cluster-a-command-uses)), and `--output json` for programs.
 
 You can also put the settings of `lote up`, `coordinator` and `worker` in a TOML file, and pass it \
 with `--config FILE`. An option overrides its environment variable, which overrides the file.

@@ -17,11 +17,6 @@ Usage: lote COMMAND [OPTIONS]
   wait          Wait for jobs to finish
   retry         Run the failed tasks of a job again
   cancel        Cancel a job
-  job           Change, hold, delete and clean up jobs
-  shell         Open a shell on a machine of the cluster
-  schedule      Run a command at set times
-  status        Show the state of the machines, and any problems
-  console       Open the web console in a browser
   down          Stop the queue
   docs          Read the manual; start with `lote docs workstation`
 
@@ -68,6 +63,7 @@ Submit a job that runs a command once, or once for each input.
 Usage: lote submit [OPTIONS] COMMAND... [::: INPUT...]
 
 {COMMON_JOB_OPTIONS}
+  --each PATTERN      Run one task for each file, such as 'texts/*.gz'
   --array 1-100       Run one task for each number
   --table FILE        Run one task for each row; {{sample}} stands for a column
   --stdout PATH       Write the output to a file, such as 'logs/{{1}}.log'

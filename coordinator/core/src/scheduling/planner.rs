@@ -1,5 +1,5 @@
 //! The planner: which of the tasks that claim cores, memory or GPUs start now, and on which
-//! machines (`docs/concepts/scheduling.md`).
+//! machines (`docs/development/behaviour/scheduling.md`).
 //!
 //! A plan goes through the waiting tasks of all pools in one [order](super::order). A task starts
 //! on the machine that [fits best](free_resources). The first task that fits nowhere

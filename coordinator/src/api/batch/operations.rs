@@ -266,11 +266,10 @@ mod tests {
 
     #[test]
     fn everything_in_the_table_is_built_and_the_manual_knows_the_versions() {
-        const GUIDE: &str = include_str!("../../../../docs/guides/azure-programs.md");
         const REFERENCE: &str = include_str!("../../../../docs/reference/compatibility.md");
         let lines = TABLE.lines().filter(|line| !line.starts_with('#')).count();
         assert_eq!((routes().len(), Operation::ALL.len()), (lines, lines));
-        assert!(GUIDE.contains(&format!("All {lines} operations")));
+        assert!(REFERENCE.contains(&format!("All {lines} operations")));
         for version in crate::api::batch::request_context::VERSIONS {
             assert!(REFERENCE.contains(version), "{version}");
         }

@@ -58,7 +58,7 @@ impl PoolDetails {
         self.lacks_shares.then_some(
             "its shares are missing in containers and in nodes' own systems, because their worker \
              runs with --task-users own or people; if tasks need a share, run them on a plain \
-             node, with their software in application packages (see `lote docs nfs`)",
+             node, with their software in application packages (see `lote docs lab`)",
         )
     }
 

@@ -150,7 +150,7 @@ impl std::fmt::Display for UnschedulableOption {
             UnschedulableOption::StoredJob => (
                 "`lote:` paths",
                 "they make a stored job, which is resumed and not repeated; schedule a script \
-                 that runs `lote submit --id NAME --resume …`, as `lote docs outside-data` shows",
+                 that runs `lote submit --id NAME --resume …`, as `lote docs stored-jobs` shows",
             ),
             UnschedulableOption::Snapshot => (
                 "--bring, --with and --sync",

@@ -49,7 +49,7 @@ impl ReservedPorts {
             ReservedPorts::Allowed if users == TaskUsers::People => check_kernel_setting(),
             ReservedPorts::Allowed if is_confined => Some(
                 "the containers of key holders can claim any user's id at this machine's NFS \
-                 servers; start the worker with --no-reserved-ports (see `lote docs nfs`)"
+                 servers; start the worker with --no-reserved-ports (see `lote docs lab`)"
                     .to_owned(),
             ),
             ReservedPorts::Allowed => None,

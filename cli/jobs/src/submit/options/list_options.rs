@@ -9,7 +9,8 @@ pub struct ListArguments {
     /// be local, as in `texts/` and 'reads/*.fq', or stored, as in 'lote:photos/**/*.jpg'; `-` is
     /// the lines of standard input. The file's path or the line replaces `{}` in the command, and
     /// is also in LOTE_ENTRY. With local files, and without --store, --collect or --image, the
-    /// tasks run as with --here
+    /// tasks run as with --here. A folder includes its subfolders, but not its hidden files, and a
+    /// local one needs a relative path
     #[arg(long, value_name = "PATH", group = "rows", conflicts_with = "array")]
     pub each: Option<PathBuf>,
     /// Run one task for each subfolder of this local or stored folder, or for each folder that
@@ -18,7 +19,9 @@ pub struct ListArguments {
     #[arg(long, value_name = "FOLDER", group = "rows", conflicts_with = "array")]
     pub each_folder: Option<PathBuf>,
     /// Run one task for each row of this CSV or TSV file. In the command, `{sample}` stands for the
-    /// column named sample, and `{2}` for the second column
+    /// column named sample, and `{2}` for the second column. Lote detects the separator (comma,
+    /// semicolon, tab or `|`), and takes the row that has the command's column names for the
+    /// header. The file must be UTF-8 or UTF-16. Cells reach the command as text, so 007 stays 007
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
     pub table: Option<PathBuf>,
     /// Run one task for each NUL-terminated value, as printed by `find -print0`. The values are
@@ -30,7 +33,7 @@ pub struct ListArguments {
     #[arg(long, value_name = "TEXT", requires = "rows")]
     pub colsep: Option<String>,
     /// Skip the header line of the --each or --table file, and any title lines above it. With
-    /// --header=N, skip exactly N non-empty lines
+    /// --header=N, skip exactly N non-empty lines. --header=0 means that a table has no header
     #[arg(long, value_name = "N", requires = "rows", require_equals = true)]
     pub header: Option<Option<usize>>,
 }

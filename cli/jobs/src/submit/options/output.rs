@@ -28,7 +28,8 @@ pub struct OutputArguments {
     #[arg(long)]
     append: bool,
     /// Signal a task before it is stopped by --time-limit or preemption: `USR1@120` sends USR1 120
-    /// seconds in advance [default: 60 seconds]. With `B:`, only the main process gets the signal
+    /// seconds in advance [default: 60 seconds]. With `B:`, only the main process gets the signal.
+    /// Before a preemption, the signal comes at most 20 seconds in advance
     #[arg(long, value_name = "[B:]SIGNAL[@SECONDS]")]
     signal: Option<WarningSignal>,
     /// The `#SBATCH` line that names the files, unless the command line named them.

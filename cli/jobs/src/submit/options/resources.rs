@@ -53,7 +53,8 @@ pub struct ResourceArguments {
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<MemorySize>,
     /// GPUs for each task, e.g. 2, or a100:2 for a specific type. The task finds its GPUs in
-    /// CUDA_VISIBLE_DEVICES
+    /// CUDA_VISIBLE_DEVICES. A type must be a word of the worker's `gpu` label or, without that
+    /// label, of the card's model name; `lote host list` shows the types
     #[arg(long, value_name = "[TYPE:]N")]
     pub gpus: Option<GpuSpec>,
     /// Give each task a whole machine, with all its cores and GPUs. If the pool divides machines

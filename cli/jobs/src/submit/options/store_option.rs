@@ -4,7 +4,8 @@
 pub struct StoreArguments {
     /// When a task ends, store its matching files or folders in the cluster, e.g. `{.}.png`,
     /// `out/*.csv` or `tables/`; can be repeated. In a job with `lote:` paths, results keep their
-    /// paths, and a task fails if it has none. Other jobs store them under `JOB/TASK/`
+    /// paths, and a task fails if it has none. Other jobs store them under `JOB/TASK/`. Unlike
+    /// those, a job with `lote:` paths stores nothing after a failed command
     #[arg(long = "store", value_name = "PATTERN")]
     pub patterns: Vec<String>,
     /// Where --store puts the results; the container is created if necessary [default: JOB/ in the

@@ -304,7 +304,7 @@ fn check_connection() -> anyhow::Result<()> {
     {
         note!(
             "warning: no coordinator answers at {}; the worker needs that port open (`lote docs \
-             requirements`)",
+             install`)",
             endpoints.join(", ")
         );
     }

@@ -8,7 +8,10 @@ use std::path::PathBuf;
 pub struct TemporaryArguments {
     /// Run a temporary worker, as in a pod or a batch job, optionally with a time limit such as 90m
     /// or 8h. When the worker stops, it requeues its tasks, leaves the cluster and deletes its data
-    /// folder. The data folder is created in --data-dir, or else in $TMPDIR, /var/tmp or /tmp
+    /// folder. The data folder is created in --data-dir, or else in $TMPDIR, /var/tmp or /tmp. It
+    /// must be on a local disk. The worker exits with 1 after an error, with 3 if it is on a remote
+    /// and cannot mount snapshots, with 4 if it gave up waiting for a connection, and with 5 if it
+    /// could not upload all results
     #[arg(
         long,
         value_name = "TIME",

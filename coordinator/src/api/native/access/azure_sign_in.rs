@@ -1,5 +1,5 @@
 //! Azure-compatible sign-in: programs that use `DefaultAzureCredential` obtain a token here and
-//! then send it with each request (`docs/guides/azure-programs.md`). This module also serves
+//! then send it with each request (`docs/guides/azure.md`). This module also serves
 //! `/lote/access`, where holders of an account's key manage its access tokens.
 //!
 //! Two endpoints issue the same tokens. `/lote/identity/token` emulates the managed identity

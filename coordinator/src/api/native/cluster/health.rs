@@ -35,8 +35,8 @@ const LINEARIZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// short silence.
 const SILENT_AFTER_MS: u64 = 10_000;
 
-/// Kinds of problems. `/metrics` uses them as labels, and `docs/guides/monitoring.md` explains
-/// them.
+/// Kinds of problems. `/metrics` uses them as labels, and `docs/reference/troubleshooting.md`
+/// explains them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProblemKind {
     SilentCoordinator,
