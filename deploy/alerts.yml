@@ -1,4 +1,4 @@
-# Alerting rules for Prometheus: docs/guides/monitoring.md says how to load them. They expect a scrape job called `lote`.
+# Alerting rules for Prometheus: `lote docs troubleshooting` says how to load them. They expect a scrape job called `lote`.
 groups:
   - name: lote
     rules:

@@ -1,6 +1,6 @@
 """An ordinary program for Azure Batch: it uploads texts, sorts each one in a task, and prints the results.
 
-Run it with `lote azure -- python3 azure_workflow.py`. `lote docs azure-sdk` explains each step.
+Run it with `lote azure -- python3 azure_workflow.py`. `lote docs azure` explains that command.
 """
 
 import io

@@ -71,8 +71,8 @@ def shoot(studio: Studio, folder: Path) -> None:
 
 
 def shoot_simulation(folder: Path) -> None:
-    """The report that the commands of `docs/guides/simulating.md` write."""
-    text = (PROJECT / "docs/guides/simulating.md").read_text()
+    """The report that the commands of `docs/development/simulating.md` write."""
+    text = (PROJECT / "docs/development/simulating.md").read_text()
     (scenario,) = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)
     commands = [step.command for step in steps_of(text, in_terminal=False) if "formula" in step.command]
     variables = os.environ | {"PATH": f"{binary().parent}:{os.environ['PATH']}"}

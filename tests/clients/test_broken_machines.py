@@ -93,11 +93,14 @@ def test_a_failed_health_check_drains_its_machine_which_may_then_be_switched_off
 
 
 def test_the_commands_of_the_manual(members, lote):
-    (line,) = lines_of("docs/concepts/outages.md", "lote worker --health-check")
+    (line,) = lines_of("docs/guides/outages.md", "lote worker --health-check")
     members.worker("checked", "--join", members.token(), *shlex.split(line)[2:])
     wait_for("the drain", lambda: "worker checked is drained, as its health check" in problems(members))
     lote("pool", "create", "main", "--machines")
-    for line in lines_of("docs/concepts/outages.md", "lote host lease"):
+    for line in [
+        *lines_of("docs/guides/outages.md", "--no-requeue"),
+        *lines_of("docs/guides/outages.md", "lote host lease"),
+    ]:
         lote(*shlex.split(line, comments=True)[1:])
     assert "30 min" in lote("pool", "set", "main") and "2 min" in lote("host", "lease")
 

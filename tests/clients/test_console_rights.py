@@ -204,9 +204,9 @@ def test_the_manual_needs_no_sign_in(cluster):
         return answer.status, answer.read().decode()
 
     for path, text in [
-        ("docs/README.md", 'href="getting-started/workstation.md"'),
-        ("docs/getting-started/workstation.md", "<pre>"),
-        ("search?q=which%20ports", "requirements.md#ports"),
+        ("docs/README.md", 'href="guides/workstation.md"'),
+        ("docs/guides/workstation.md", "<pre>"),
+        ("search?q=which%20ports", "install.md#ports"),
         ("docs/development/decisions", "0001-log-and-state.md"),
     ]:
         status, page = see(path)

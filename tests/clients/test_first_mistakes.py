@@ -24,13 +24,13 @@ def test_the_wrong_file_option_points_to_the_right_one(ann):
         ("--table lote:tables/a", 1, "lote storage cp"),
         ("--each 'photos/*.jpg'", 1, "write `lote:photos/*.jpg`"),
         ("--input lote:tables/ --with . --folder tables", 1, "write `--with .`"),
-        ("--input http://localhost/a", 1, "lote docs outside-data"),
-        ("--each s3://bucket/", 1, "lote docs outside-data"),
+        ("--input http://localhost/a", 1, "lote docs stored-jobs"),
+        ("--each s3://bucket/", 1, "lote docs stored-jobs"),
     ]:
         assert advice in ann(f"lote submit --dry-run {options} -- true", code), options
     assert ann("lote submit --dry-run --input tables true") == "true\n"
-    assert "lote docs outside-data" in ann("lote storage cp s3://bucket/a lote:tables", 1)
-    assert "rclone sync" in ann("lote docs outside-data")
+    assert "lote docs stored-jobs" in ann("lote storage cp s3://bucket/a lote:tables", 1)
+    assert "rclone sync" in ann("lote docs stored-jobs")
 
 
 def test_a_second_section_of_a_sample_sheet_is_noticed(ann):
@@ -62,9 +62,9 @@ def test_a_wrong_pattern_is_one_failure_and_no_view_prints_escape_codes(ann):
 
 
 def test_a_nightly_script_resumes_a_stored_job(ann):
-    assert "lote docs outside-data" in ann("lote schedule create nightly --every 1d --each lote:scans/ wc {}", 1)
+    assert "lote docs stored-jobs" in ann("lote schedule create nightly --every 1d --each lote:scans/ wc {}", 1)
 
     ann("mkdir scans; echo one two >scans/a.txt")
-    assert "first job starts now" in ann("\n".join(lines_of("docs/guides/outside-data.md", "schedule create")))
+    assert "first job starts now" in ann("\n".join(lines_of("docs/guides/stored-jobs.md", "schedule create")))
     ann("lote wait nightly:job-1; lote wait count; lote storage cp lote:counts counts")
     assert ann("cat counts/a.count") == "2\n"

@@ -354,7 +354,7 @@ def test_a_habit_gives_the_same_result_or_is_explained(queue: Cluster, tmp_path:
     if habit.verdict == Verdict.SAME:
         assert "warning" not in notes
     elif habit.verdict == Verdict.SILENTLY_DIFFERENT:
-        assert habit.explanation in (PROJECT / "docs/getting-started/coming-from-slurm.md").read_text()
+        assert habit.explanation in (PROJECT / "docs/guides/sweeps.md").read_text()
     else:
         assert habit.explanation in notes
 

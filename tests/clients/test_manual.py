@@ -25,9 +25,7 @@ def help_of(command: str) -> str:
 
 
 def test_every_command_with_its_options():
-    # The upgrade steps name commands that are gone.
-    pages = [page for page in PAGES if page.name != "upgrade-steps.md"]
-    lines = {"".join(found) for page in pages for found in COMMAND.findall(page.read_text())}
+    lines = {"".join(found) for page in PAGES for found in COMMAND.findall(page.read_text())}
     helps: dict[str, str] = {}
     for line in sorted(lines):
         own = re.split(r" -- | #| <<|[|;&>]", line)[0]
@@ -61,10 +59,28 @@ def test_every_block_of_commands_is_run():
     run = re.findall(r'lines_of\(\s*"([^"]+)", "([^"]+)"\s*\)', tests)
     for page in PAGES:
         name = str(page.relative_to(PROJECT))
-        if page.parent.name in ("getting-started", "guides") and "```console" in page.read_text():
+        if page.parent.name == "guides" and "```console" in page.read_text():
             assert f'follow("{name}"' in tests, name
         for block in blocks_of(page):
             is_run = any(of == name and text in block for of, text in run)
             assert is_run or all(line.startswith(("cargo ", "podman ")) for line in block.splitlines()), (
                 f"{name}: {block}"
             )
+
+
+def test_messages_name_pages_that_exist():
+    sources = [path for folder in ("cli", "coordinator", "shared", "worker") for path in PROJECT.glob(f"{folder}/**/*.rs")]
+    # A message or a help text may continue on the next line.
+    text = re.sub(r"\\?\n\s*(?:/// )?", " ", "".join(path.read_text() for path in sources))
+    named = set(re.findall(r"`lote +docs +([a-z-]+)`", text))
+
+    assert len(named) > 10
+    assert named - {page.stem for page in PAGES} == set()
+
+
+def test_the_manual_can_be_read_in_an_evening():
+    generated = ("commands", "errors", "scenarios", "sizes", "slurm")
+    written = [page for page in PAGES if page.parent.name not in ("deploy", "development") and page.stem not in generated]
+
+    assert len(written) <= 24
+    assert sum(len(page.read_text().split()) for page in written) <= 30_000

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import os
-import re
 import shlex
 import subprocess
 from pathlib import Path
 
 import pytest
 from lote_cluster import Cluster, binary, wait_for
-from manual import PROJECT
 from transcript import Step, follow
 
 pytestmark = pytest.mark.once
@@ -46,11 +44,19 @@ def test_a_page_for_a_terminal_is_not_satisfied_by_a_pipe():
 
 
 def test_a_pipeline(reader):
-    follow("docs/guides/pipeline.md", reader, until="## Snakemake")
+    follow("docs/guides/pipeline.md", reader)
 
 
-def test_resuming(reader):
-    follow("docs/concepts/resuming.md", reader)
+def test_a_pipeline_on_stored_files(reader):
+    follow("docs/guides/stored-jobs.md", reader)
+
+
+def test_a_chain_of_jobs(reader):
+    follow("docs/guides/dependencies-and-retries.md", reader)
+
+
+def test_slurms_commands(reader):
+    follow("docs/guides/coming-from-slurm.md", lambda line: reader(f"export HOME=$PWD; {line}"), until="## Dask")
 
 
 def test_a_stored_file_moves_on_while_another_is_still_in_the_first_stage(reader, gate):
@@ -76,20 +82,18 @@ def test_a_stored_file_moves_on_while_another_is_still_in_the_first_stage(reader
 
 
 def test_an_autoscale_formula(reader):
-    (formula,) = re.findall(
-        r"```text\n(.*?)```", (PROJECT / "docs/reference/autoscale-formulas.md").read_text(), re.DOTALL
-    )
+    formula = """
+        load = max($PendingTasks.GetSample(5 * TimeInterval_Minute, 0), 0);
+        $TargetDedicatedNodes = min(20, ceil(load / $TaskSlotsPerNode));
+        $NodeDeallocationOption = taskcompletion;
+    """
     reader("lote submit --pool elastic --id late true")
     reader(f"lote pool create elastic --autoscale {shlex.quote(formula)} --wait")
     reader("lote wait late")
 
 
 def test_files_and_rows(reader):
-    follow("docs/guides/each-file-or-row.md", reader, in_terminal=True, until="## A parameter sweep")
-
-
-def test_where_output_goes(reader):
-    follow("docs/concepts/output.md", reader)
+    follow("docs/guides/sweeps.md", reader, in_terminal=True, until="## A parameter sweep")
 
 
 def test_simulating_a_cluster(tmp_path):
@@ -104,7 +108,7 @@ def test_simulating_a_cluster(tmp_path):
 
     try:
         shell("lote up --detach; lote submit --array 1-48 --wait true")
-        follow("docs/guides/simulating.md", shell)
+        follow("docs/development/simulating.md", shell)
     finally:
         shell("lote down --force")
     assert "<svg" in (tmp_path / "report.html").read_text()
@@ -112,11 +116,11 @@ def test_simulating_a_cluster(tmp_path):
 
 @pytest.mark.timeout(600)
 def test_python_sweep(reader):
-    follow("docs/guides/each-file-or-row.md", reader, in_terminal=True)
+    follow("docs/guides/sweeps.md", reader, in_terminal=True)
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.skipif("LOTE_SLURM_PYTHON" not in os.environ, reason="LOTE_SLURM_PYTHON is not set")
 def test_python_tools(reader, monkeypatch):
     monkeypatch.setenv("PATH", str(Path(os.environ["LOTE_SLURM_PYTHON"]).parent), prepend=":")
-    follow("docs/guides/python-tools.md", reader)
+    follow("docs/guides/coming-from-slurm.md", reader, until="## Snakemake")

@@ -1,4 +1,4 @@
-"""The commands of `docs/guides/rest.md` and `docs/guides/signing-in.md`, in one shell as they stand there."""
+"""The manual's requests with `curl` and its copy of a cluster's settings, in one shell as they stand there."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def typed(folder: Path, cluster: Cluster, lines: list[str]) -> str:
 
 
 def test_both_interfaces_by_curl(cluster, tmp_path):
-    functions = lines_of("docs/guides/rest.md", "lote account token issue curl")
-    batch = lines_of("docs/guides/rest.md", "batch jobs/rest/tasks")
-    blob = lines_of("docs/guides/rest.md", "blob letters/hello.txt")
-    steps = lines_of("docs/guides/rest.md", "batch jobs/steps/tasks")
-    several = lines_of("docs/guides/rest.md", "batch lote/submissions")
-    said = typed(tmp_path, cluster, [*functions, *batch, *blob, *steps, *several])
+    functions = lines_of("docs/guides/azure.md", "lote account token issue curl")
+    requests = lines_of("docs/guides/azure.md", "blob letters/hello.txt")
+    assert typed(tmp_path, cluster, [*functions, *requests]).startswith("hello\n{")
+
+    further_requests = Path(__file__).parent / "programs/rest_requests.sh"
+    said = typed(tmp_path, cluster, [*functions, further_requests.read_text()])
     assert said.endswith("done 3\n")
-    assert '"state":"completed"' in said and said.count("hello\n") == 3 and "<Name>hello.txt</Name>" in said, said
+    assert '"state":"completed"' in said and said.count("hello\n") == 2 and "<Name>hello.txt</Name>" in said, said
 
 
 def test_a_copy_of_the_settings_is_enough(cluster, tmp_path):
@@ -52,7 +52,7 @@ def test_a_copy_of_the_settings_is_enough(cluster, tmp_path):
     (cluster.data_dir / "trust.pem").touch()
     lines = [
         line.replace("scp node1:", "cp ").replace("/var/lib/lote/coordinator", str(cluster.data_dir))
-        for line in lines_of("docs/guides/signing-in.md", "scp ")
+        for line in lines_of("docs/guides/lab.md", "scp ")
     ]  # fmt: skip
     assert typed(tmp_path, cluster, [*lines, 'echo "$LOTE_DATA_DIR"']).startswith("OK\n")
     assert f"LOTE_DATA_DIR='{tmp_path}/lab'" in (tmp_path / "lab/lote.env").read_text()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -96,10 +97,10 @@ def test_the_first_screen(tmp_path):
     fresh = {"HOME": str(tmp_path / "home"), "PATH": path, "LANG": "C.UTF-8"}
     first = shell(clone, fresh)
     demo, _ = lines_of("README.md", "-- demo")
-    alias, up, *workflow = lines_of("README.md", "alias lote=")
-    install, unalias, up_again, submit, queue = lines_of("README.md", "lote queue")
-    install_sdk, azure, sbatch = lines_of("README.md", "lote azure")
-    (simulation,) = lines_of("README.md", "lote sim run")
+    alias, up, *pipeline = lines_of("README.md", "alias lote=")
+    workflow = lines_of("README.md", "lote pool create farm")
+    run, sbatch, install_sdk, azure, down = lines_of("README.md", "lote azure")
+    (install,) = lines_of("docs/guides/install.md", "cargo install")
     with_alias = f"shopt -s expand_aliases\n{alias}\n"
     # Other tests have the usual ports.
     any_ports = "LOTE_BATCH_PORT=0 LOTE_BLOB_PORT=0"
@@ -107,22 +108,23 @@ def test_the_first_screen(tmp_path):
     assert "all counts match those computed locally" in first(demo)
     try:
         first(f"{with_alias}{any_ports} {up}")
-        for line in workflow:
+        for line in [*pipeline, *workflow]:
             first(with_alias + line)
-        assert first("cat out/book.txt") == "GOOD EVENING\nGOOD MORNING\nGOOD NIGHT\n"
+        shouted = "GOOD EVENING\nGOOD MORNING\nGOOD NIGHT\n"
+        assert first("cat out/book") == shouted
+        assert first("cat out/loud/*") == shouted
+
+        assert first(with_alias + run) == "hello\n"
+        first(with_alias + sbatch)
+        assert (clone / "out/hello").read_text() == "hello\n"
+        assert shell(clone, with_newest_sdk(install_sdk, fresh))(with_alias + azure) == SORTED_TEXTS
+        first(with_alias + down)
 
         first(install)
-        first(f"{with_alias}{unalias}\n{any_ports} {up_again}")
-        (clone / "fit.py").write_text("open('fitted', 'w')")
-        first(submit)
-        wait_for("the job's end", lambda: "done" in first(queue).splitlines()[1])
-        assert (clone / "fitted").exists()
-        assert shell(clone, with_newest_sdk(install_sdk, fresh))(azure) == SORTED_TEXTS
-        first(sbatch)
-        assert (clone / "hello.out").read_text() == "hello\n"
-        assert "leader-storm" in first(simulation)
+        first(f"{any_ports} {up}")
+        assert "leader-storm" in first("lote sim run leader-storm")
         _, planned, _, changed, _ = [
-            first(line) for line in lines_of("docs/concepts/dependencies-and-retries.md", "schedule create")
+            first(line) for line in lines_of("docs/guides/dependencies-and-retries.md", "schedule create")
         ]
         assert "nightly" in planned and "1d" in planned and "its next job in" in changed, planned + changed
     finally:
@@ -130,33 +132,30 @@ def test_the_first_screen(tmp_path):
 
 
 def test_the_tutorial_of_the_azure_sdk(tmp_path):
-    page = (PROJECT / "docs/getting-started/azure-sdk.md").read_text()
-    program = "\n".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
-    example = (PROJECT / "deploy/examples/azure_workflow.py").read_text()
-    assert re.sub(r'(?s)^""".*?"""\n\n', "", re.sub(r"(?m)^#.*\n", "", example)) == program
-
-    (tmp_path / "azure_workflow.py").write_text(program)
-    install, run = lines_of("docs/getting-started/azure-sdk.md", "lote azure")
+    shutil.copy(PROJECT / "deploy/examples/azure_workflow.py", tmp_path)
+    install, run = lines_of("docs/guides/azure.md", "lote azure")
     variables = os.environ | {"PATH": f"{binary().parent}:{os.environ['PATH']}"}
     assert shell(tmp_path, with_newest_sdk(install, variables))(run) == SORTED_TEXTS
 
 
 def test_from_the_shell(person):
     person("lote run -- true")
-    for line in lines_of("docs/guides/azure-programs.md", "lote account token issue dashboard"):
+    for line in lines_of("docs/guides/azure.md", "lote account token issue dashboard"):
         person(line)
     person("lote pool delete machine")
-    (create,) = lines_of("docs/guides/azure-programs.md", "--containers input:read")
+    (create,) = lines_of("docs/guides/azure.md", "--containers input:read")
     # The new pool can be refused while the old one is being deleted.
     wait_for("the new pool", lambda: person(f"if {create}; then echo made; fi").endswith("made\n"), 100)
-    for line in lines_of("docs/guides/console.md", "lote console"):
+    for line in lines_of("docs/guides/security.md", "lote events --audit"):
+        person(line)
+    for line in ("lote console", "lote console --read-only"):
         assert "/lote/ui/in?code=" in person(line)
 
 
 def test_clusters_of_ones_own(tmp_path):
     """`lote up` in a shell, around a command, and behind a script."""
-    (read,) = lines_of("docs/guides/azure-programs.md", "set -a")
-    around, ready = lines_of("docs/guides/temporary-clusters.md", "--ready-file")
+    (read,) = lines_of("docs/guides/azure.md", "set -a")
+    around, ready = lines_of("docs/guides/workstation.md", "--ready-file")
     (tmp_path / "tests").mkdir()
     (tmp_path / "tests/test_own.py").write_text(
         "import os, urllib.request\n"
@@ -192,7 +191,7 @@ kill $!; wait; test ! -e ready
 def test_two_thousand_frames(person):
     person("lote pool create mine --nodes 16 --slots 4 --wait")
     submit, wait, failures, running, cancel, retry = lines_of(
-        "docs/getting-started/coming-from-slurm.md", "--retry-memory x2"
+        "docs/guides/dependencies-and-retries.md", "--retry-memory x2"
     )
     person(submit)
     wait_for(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 
@@ -14,7 +15,7 @@ from harness.mounts import mounted_by_rclone, node_in_state
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from jobs import Job, ready_nodes
 from lote_cluster import Endpoints, wait_for
-from manual import lines_of
+from manual import PROJECT
 from system_images import busybox, podman_of
 from typed import typed
 
@@ -108,8 +109,9 @@ def test_only_an_accounts_own_tasks_get_its_group(own_cluster, tmp_path):
 
     subprocess.run(["mount", "-t", "tmpfs", "nas:/vfx", place], check=True)
     try:
-        for line in lines_of("docs/guides/nfs.md", "setfacl"):
-            subprocess.run(line.replace("artists", "2001").replace("/srv/vfx", str(place)).split(), check=True)
+        subprocess.run(["install", "-d", "-m", "2770", "-g", "2001", place], check=True)
+        (default_acl,) = re.findall(r"`(setfacl .*?)`", (PROJECT / "docs/guides/lab.md").read_text())
+        subprocess.run(default_acl.replace("/srv/vfx", str(place)).split(), check=True)
 
         assert [write_as("vfx"), write_as("bio")] == ["2001\n", "2002\n"]
         with promise(RIGHTS_ARE_KEPT):

@@ -17,8 +17,8 @@ from manual import lines_of
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("rclone"), reason="rclone is not installed")]
 
-FROM_WEB = lines_of("docs/guides/outside-data.md", ":http:")
-FROM_S3 = lines_of("docs/guides/outside-data.md", ":s3:")
+FROM_WEB = lines_of("docs/guides/stored-jobs.md", ":http:")
+FROM_S3 = lines_of("docs/guides/stored-jobs.md", ":s3:")
 ANSWERS = {
     "/scans/": '<a href="a.txt">a.txt</a>',
     "/scans/a.txt": "web",

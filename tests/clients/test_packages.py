@@ -64,7 +64,7 @@ def test_the_archive(packages, tmp_path):
     assert "mixed-faults" in found and (tmp_path / "report.html").exists()
     assert len(sweeps) == 3, (report, sweeps)
     assert "Submit jobs, follow them" in (tmp_path / "share/man/man1/lote-job.1").read_text()
-    assert (tmp_path / "share/doc/lote/docs/getting-started/workstation.md").exists()
+    assert (tmp_path / "share/doc/lote/docs/guides/workstation.md").exists()
     completions = tmp_path / "share/bash-completion/completions/lote"
     assert "lote" in run("bash", "-c", f". {completions}; complete -p lote")
 

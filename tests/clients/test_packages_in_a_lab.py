@@ -56,14 +56,14 @@ class RealLab(guest.Guest):
 
     def share_homes(self) -> None:
         # The image has the packages. It exports another folder than the one that it mounts.
-        _, *export = lines_of("docs/guides/nfs.md", "exportfs")
-        _, *mount = lines_of("docs/guides/nfs.md", "/etc/fstab")
+        _, *export = lines_of("docs/guides/lab.md", "exportfs")
+        _, *mount = lines_of("docs/guides/lab.md", "/etc/fstab")
         self.root(
             "mkdir /srv/home; useradd --no-create-home anna; install -d -m 700 -o anna -g anna /srv/home/anna",
             *(line.replace("/home 10.0.0.0/24", "/srv/home 127.0.0.1") for line in export),
             "systemctl restart nfs-server",
             *(line.replace("node1:/home", "node1:/srv/home") for line in mount),
-            *lines_of("docs/guides/nfs.md", "RequiresMountsFor"),
+            *lines_of("docs/guides/lab.md", "RequiresMountsFor"),
         )
 
     def set_up(self) -> None:
@@ -73,7 +73,7 @@ class RealLab(guest.Guest):
         self.root(NODE2, f"on_node2 {join_line(said)}")
 
     def set_up_personal_queue(self) -> None:
-        plain, with_options = lines_of("docs/reference/personal-queue.md", "lote service install")
+        plain, with_options = lines_of("docs/guides/workstation.md", "lote service install")
         refusal = self.root("useradd --create-home --home-dir /srv/ben ben", f"! ben '{plain}'")
         assert "loginctl enable-linger ben" in refusal
         self.root("loginctl enable-linger ben", f"ben '{with_options}'")
@@ -111,7 +111,7 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     lab.set_up()
     assert " kernel" in lab.root("lote host list")
     assert "nosuid" in lab.root("findmnt /var/lib/lote/worker")
-    (check,) = lines_of("docs/guides/nfs.md", "stat -f")
+    (check,) = lines_of("docs/guides/lab.md", "stat -f")
     assert lab.root(f"anna '{check}'").endswith("nfs")
 
     # The emulated machine can be too slow to make all checks within the doctor's time limit.

@@ -127,7 +127,7 @@ def test_a_laptop_uses_the_queue_through_ssh():
             """echo 'open("model", "w").write(__import__("socket").gethostname())' >train.py""",
             # The tunnel stays in the background, and would keep the test's pipe open.
             "exec >~/log 2>&1",
-            *lines_of("docs/getting-started/workstation.md", "ssh -fN"),
+            *lines_of("docs/guides/workstation.md", "ssh -fN"),
             "lote wait @last; cp model /run/keys/",
         ]
         as_ann = ann.as_ann("\n".join(steps))

@@ -1,4 +1,4 @@
-"""What each user of a shared cluster may do: the table of `docs/concepts/security.md`, by REST and by command."""
+"""What each user of a shared cluster may do: the table of `docs/guides/security.md`, by REST and by command."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A script gives the same results by `sbatch` and by `lote job submit`, or `lote job submit` says why not.
 
-`docs/getting-started/coming-from-slurm.md` lists the defaults in which the two commands differ.
+`docs/reference/slurm.md` lists the defaults in which the two commands differ.
 """
 
 from __future__ import annotations

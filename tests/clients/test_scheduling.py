@@ -274,14 +274,14 @@ def test_the_commands_of_the_manual(tmp_path):
         cluster.lote("pool", "create", "main", "--machines", "--wait")
         members = json.loads(cluster.lote("host", "list", "--output", "json"))["members"]
         (host,) = [member["name"] for member in members if member["role"] == "worker"]
-        lines = lines_of("docs/concepts/scheduling.md", "lote pool set")
+        lines = lines_of("docs/guides/lab.md", "--default-time")
         rules, _, _ = [cluster.lote(*shlex.split(line.replace("gpu2", host), comments=True)[1:]) for line in lines]
         assert "pool main, the default" in rules and "7 days" in rules and re.search("per idle GPU: +2", rules)
         assert "256 GiB" in cluster.lote("limit", "list") and "new fans" in cluster.lote("host", "list")
     finally:
         cluster.remove()
 
-    sacct, replay = lines_of("docs/concepts/scheduling.md", "lote sim replay")
+    sacct, replay = lines_of("docs/development/simulating.md", "lote sim replay")
     fields = re.search(r"-o (\S+)", sacct)[1].replace(",", "|")
     (tmp_path / "jobs.txt").write_text(
         f"{fields}\n1|anna|2026-01-01T08:00:00|Unknown|01:00:00|02:00:00|cpu=64,gres/gpu=8,mem=9G\n"

@@ -151,7 +151,7 @@ def test_a_lost_connection_does_not_end_the_shell(home, tmp_path, gate):
 
 def test_a_terminal_is_needed_and_other_jobs_have_none(home, tmp_path, gate):
     # As the manual has it; this machine has no GPU.
-    line, *_ = lines_of("docs/guides/shell.md", "lote shell --cores 4")
+    line, *_ = lines_of("docs/guides/resources.md", "lote shell --cores 4")
     with Terminal(home, *shlex.split(line, comments=True)[1:], "--id", "waits") as terminal:
         terminal.sees("the job is waiting: needs ")
         terminal.type("\x03")

@@ -32,7 +32,7 @@ def test_terraform_keeps_its_state(tmp_path):
     (tmp_path / "hosts").write_text(f"127.0.0.1 localhost lote.blob.{DOMAIN} lote.batch.{DOMAIN}\n")
     program = Path(__file__).parent / "programs/terraform.py"
     command = [str(binary()), "up", "--tls", "--domain", DOMAIN, "--task-users=worker", "--data-dir", "data", "--"]
-    variables, start = lines_of("docs/guides/azure-programs.md", "terraform init")
+    variables, start = lines_of("docs/guides/azure.md", "terraform init")
     assert start == "terraform init"
     command += ["sh", "-c", f'{variables}\nexec "$@"', "sh", sys.executable, str(program), str(TERRAFORM)]
     apart = ["unshare", "--net", "--mount", "sh", "-c", ALONE, "sh"]
@@ -57,7 +57,7 @@ lote pool list --output json > destroyed.json
 def test_the_provider_creates_resizes_and_destroys_a_pool(tmp_path):
     (tmp_path / "hosts").write_text("127.0.0.1 localhost\n")
     shutil.copy(Path(__file__).parent / "programs/pool.tf", tmp_path)
-    *variables, last = lines_of("docs/guides/azure-programs.md", "ARM_RESOURCE_PROVIDER_REGISTRATIONS")
+    *variables, last = lines_of("docs/guides/azure.md", "ARM_RESOURCE_PROVIDER_REGISTRATIONS")
     assert last == "terraform apply"
 
     command = ["unshare", "--net", "--mount", "sh", "-c", ALONE, "sh"]

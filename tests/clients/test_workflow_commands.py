@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="ma
 
 
 def test_the_page_of_the_workflow(ann):
-    follow("docs/getting-started/workflow.md", ann, in_terminal=True)
+    follow("docs/guides/workflow.md", ann, in_terminal=True)
 
 
 def test_a_folder_is_a_package_for_jobs_and_pools(ann):

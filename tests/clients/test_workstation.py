@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="ma
 
 
 def test_the_page_of_the_manual(ann):
-    follow("docs/getting-started/workstation.md", ann, in_terminal=True)
+    follow("docs/guides/workstation.md", ann, in_terminal=True)
 
 
 def test_a_queue_from_up_to_down(ann, gate):

@@ -1,4 +1,4 @@
-"""The cluster of `docs/guides/teams.md`: three coordinators with TLS, three root workers, and a laptop.
+"""The cluster of `docs/guides/lab.md`: three coordinators with TLS, three root workers, and a laptop.
 
 The hosts' network leads nowhere else. On the workers, Azure's storage names lead to the laptop.
 """
@@ -44,7 +44,7 @@ class RootWorker(Worker):
     machine: MachineWithNas
 
     def command(self, token=None):
-        (groups,) = re.findall(r"`(--account-group .*?)`", (PROJECT / "docs/guides/teams.md").read_text())
+        (groups,) = re.findall(r"`(--account-group .*?)`", (PROJECT / "docs/guides/lab.md").read_text())
         return self.machine._here(*super().command(token), "--memory=16384", "--task-users=people", *groups.split())
 
 

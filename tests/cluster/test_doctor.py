@@ -142,7 +142,7 @@ def test_a_sound_lab_passes_for_a_person_and_for_the_operator(lab):
     for who in ("you", "the default user"):
         assert f"as {who}: CUDA allocated memory on 2 GPUs; the UUIDs match" in detail
 
-    said = lab.operate(lines_of("docs/guides/doctor.md", "lote doctor")[0])
+    said = lab.operate(lines_of("docs/reference/troubleshooting.md", "lote doctor")[0])
     assert "n1,n2,n3: a new file, a rename and a deletion were copied back" in said
     settings = (lab.folder / "coordinator/lote.env").read_text().splitlines()
     keys = [line.partition("KEY=")[2].strip("'\"") for line in settings if "KEY=" in line]
@@ -256,7 +256,7 @@ def test_a_wrong_clock(lab):
 
 
 def test_the_commands_of_the_manual_with_a_mail(lab):
-    _, of_two_machines, with_mail = lines_of("docs/guides/doctor.md", "lote doctor")
+    _, of_two_machines, with_mail = lines_of("docs/reference/troubleshooting.md", "lote doctor")
     assert lab.type("anna", of_two_machines.replace("gpu1,gpu2", "n2,n3"))[0] == 0
     assert "n1,n3: the worker could not find `sendmail`" in lab.type("anna", with_mail)[1]
 

@@ -1,7 +1,7 @@
 """Each kind of job meets each fault of its machine. All kinds run at once, so a fault costs one run.
 
 In every cell the job succeeds only if its work finished, finished work does not run again, the reason for a restart is
-true, and nothing is left behind. "What survives what" in `docs/guides/monitoring.md` is this table in words.
+true, and nothing is left behind. "What survives what" in `docs/guides/outages.md` is this table in words.
 """
 
 from __future__ import annotations

@@ -35,24 +35,23 @@ def podman(tmp_path):
         pytest.skip(f"no containers with podman: {reason}")
 
 
-def test_gpus_pipeline_and_output(network, folder):
+def test_gpus_and_pipelines(network, folder):
     with closing(GpuLab(network, folder)) as lab:
-        follow("docs/guides/gpus.md", lab.reader, in_terminal=True)
-        follow("docs/guides/pipeline.md", lab.reader, until="## Snakemake")
-        follow("docs/concepts/resuming.md", lab.reader)
-        follow("docs/concepts/output.md", lab.reader)
+        follow("docs/guides/resources.md", lab.reader, in_terminal=True, until="## Docker")
+        follow("docs/guides/pipeline.md", lab.reader)
+        follow("docs/guides/stored-jobs.md", lab.reader)
 
 
 @pytest.mark.skipif(not shutil.which("mpicc"), reason="there is no MPI")
 def test_mpi(network, folder):
     with closing(Lab(network, folder)) as lab:
-        follow("docs/guides/mpi.md", lab.reader)
+        follow("docs/guides/coming-from-slurm.md", lab.reader, since="## MPI", until="## Training")
 
 
 @pytest.mark.skipif(not shutil.which("torchrun"), reason="PyTorch's torchrun is not on the PATH")
 def test_training(network, folder):
     with closing(Lab(network, folder)) as lab:
-        follow("docs/guides/training.md", lab.reader)
+        follow("docs/guides/coming-from-slurm.md", lab.reader, since="## Training")
 
 
 def test_containers(podman, network, folder):
@@ -60,5 +59,5 @@ def test_containers(podman, network, folder):
     podman.call("tag", runtimes.IMAGE, "docker.io/library/busybox").check_returncode()
     variables = podman.environment | {"PATH": f"{folder}/bin:{runtimes.PATH}"}
     with closing(NosuidLab(network, folder, **variables)) as lab:
-        lab.operate(*lines_of("docs/guides/containers.md", "--allow-images"))
-        follow("docs/guides/containers.md", lab.reader)
+        lab.operate(*lines_of("docs/guides/resources.md", "--allow-images"))
+        follow("docs/guides/resources.md", lab.reader, since="## Docker")

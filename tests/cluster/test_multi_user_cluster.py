@@ -22,7 +22,7 @@ def test_people_share_two_machines(lab):
     assert [(pool["id"], pool["currentDedicatedNodes"]) for pool in pools] == [("main", 2)]
 
     # Each line of the page, as it stands there, on the machine without a coordinator.
-    follow("docs/guides/lab.md", lab.reader)
+    follow("docs/guides/lab.md", lab.reader, until="## Teams")
     assert "as anna, using your Unix login on this machine" in lab.reader("lote whoami")
 
     # What is whose: the outline for all, the rest for its owner, changes for its owner and the operator.

@@ -101,7 +101,7 @@ def write_sample(anna: Desk, name: str, genome: str) -> None:
 
 
 def test_two_users_run_the_guides_script_at_once(lab, person):
-    _, script = re.findall(r"```bash\n(.*?)```", (PROJECT / "docs/guides/pipeline.md").read_text(), re.DOTALL)
+    (script,) = re.findall(r"```bash\n(.*?)```", (PROJECT / "docs/guides/stored-jobs.md").read_text(), re.DOTALL)
 
     def as_user(name: str, lines: str) -> tuple[int, str]:
         enter = f"exec 2>&1; export HOME=$HOME/{name}; mkdir -p ~/words/texts; chmod 700 ~; cd ~/words"
@@ -219,7 +219,7 @@ def snakemake_user(person):
 
 
 def test_snakemake_needs_no_shared_folder(lab, snakemake_user):
-    follow("docs/guides/pipeline.md", snakemake_user, since="## Snakemake")
+    follow("docs/guides/coming-from-slurm.md", snakemake_user, since="## Snakemake", until="## MPI")
     assert snakemake_user("sacct -nX -o nodelist").split() == ["n1"] * 3
     assert not list(lab.far_home.rglob("*.txt"))
 

@@ -29,7 +29,7 @@ def empty_lab(network, folder):
 
 @pytest.fixture
 def lab(empty_lab):
-    follow("docs/guides/teams.md", empty_lab.operate, until="## Try it as a team")
+    follow("docs/guides/lab.md", empty_lab.operate, since="## Teams", until="### Try it as a team")
     return empty_lab
 
 
@@ -61,8 +61,15 @@ def have_their_quotas(lab: TeamsLab) -> bool:
 
 
 def test_the_guide(empty_lab):
-    follow("docs/guides/teams.md", empty_lab.operate, in_terminal=True)
+    follow("docs/guides/lab.md", empty_lab.operate, in_terminal=True, since="## Teams")
     assert (empty_lab.folder / "nas/vfx/frame").stat().st_gid == empty_lab.ids["vfx"]
+
+    # An operator sees the team, and stops it.
+    assert re.search(r"(?m)^vfx +1 .* 4 +4 +4 +0 ", empty_lab.operate("lote account list"))
+    assert re.search(r"(?m)^vfx +2 +1 ", empty_lab.operate("lote usage --by account"))
+    for line in ("limit set cores 0", "cancel --all", "pool delete shots"):
+        empty_lab.operate(f"lote {line} --account vfx")
+    assert "the operator, in account vfx: delete pool shots" in empty_lab.operate("lote events --audit")
 
 
 @pytest.mark.parametrize("kind", ["fixed", "formula", "auto"])

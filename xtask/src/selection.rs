@@ -65,7 +65,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_azure_names.py::test_a_container_gets_the_names_only_in_the_machines_network",
     "test_azure_names.py::test_in_a_lab_each_proxy_serves_only_its_own",
     "test_doctor.py::test_a_sound_lab_passes_for_a_person_and_for_the_operator",
-    "test_manual_examples_in_a_lab.py::test_gpus_pipeline_and_output",
+    "test_manual_examples_in_a_lab.py::test_gpus_and_pipelines",
     "test_finished_work.py::test_ten_restarts_of_the_coordinator[small]",
     "test_finished_work.py::test_something_else_fills_the_disk[large]",
     "test_finished_work.py::test_a_temporary_worker_finishes_its_upload",

@@ -1,4 +1,4 @@
-//! The Prometheus metrics (`deploy/README.md`).
+//! The Prometheus metrics (`docs/reference/troubleshooting.md`).
 
 mod cluster_gauges;
 
@@ -344,14 +344,11 @@ fn nodes_by_state(cluster: &Cluster) -> BTreeMap<&'static str, i64> {
 mod tests {
     use super::*;
 
-    /// The manual explains every metric and every kind of problem, and the dashboard and the alerts
+    /// `docs/reference/troubleshooting.md` explains every metric, and the dashboard and the alerts
     /// query only metrics that exist.
     #[test]
     fn the_manual_the_dashboard_and_the_alerts_know_the_metrics() {
-        const MANUAL: &str = concat!(
-            include_str!("../../../../../deploy/README.md"),
-            include_str!("../../../../../docs/reference/troubleshooting.md"),
-        );
+        const MANUAL: &str = include_str!("../../../../../docs/reference/troubleshooting.md");
         const ASKING: [&str; 2] = [
             include_str!("../../../../../deploy/grafana.json"),
             include_str!("../../../../../deploy/alerts.yml"),
