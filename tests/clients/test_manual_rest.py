@@ -38,12 +38,11 @@ def typed(folder: Path, cluster: Cluster, lines: list[str]) -> str:
 def test_both_interfaces_by_curl(cluster, tmp_path):
     functions = lines_of("docs/guides/azure.md", "lote account token issue curl")
     requests = lines_of("docs/guides/azure.md", "blob letters/hello.txt")
-    assert typed(tmp_path, cluster, [*functions, *requests]).startswith("hello\n{")
-
     further_requests = Path(__file__).parent / "programs/rest_requests.sh"
-    said = typed(tmp_path, cluster, [*functions, further_requests.read_text()])
-    assert said.endswith("done 3\n")
-    assert '"state":"completed"' in said and said.count("hello\n") == 2 and "<Name>hello.txt</Name>" in said, said
+    said = typed(tmp_path, cluster, [*functions, *requests, further_requests.read_text()])
+
+    assert said.startswith("hello\n{") and said.endswith("done 3\n")
+    assert '"state":"completed"' in said and said.count("hello\n") == 3 and "<Name>hello.txt</Name>" in said, said
 
 
 def test_a_copy_of_the_settings_is_enough(cluster, tmp_path):

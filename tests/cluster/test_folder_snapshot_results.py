@@ -11,6 +11,7 @@ from harness.releases import released  # noqa: F401
 from lote_cluster import wait_for
 from manual import lines_of
 from results_lab import PATIENCE, ResultsLab
+from transcript import follow
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(500)]
 
@@ -66,6 +67,8 @@ def test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing(lab):
 
 
 def test_the_manuals_commands_bring_files_back_while_the_task_runs(lab, gate):
+    follow("docs/guides/without-shared-files.md", lab.anna)
+
     lab.operate("lote host drain n1")
     (lab.project / "train.py").write_text("import os; os.system('sh train.sh')\n")
     (lab.project / "train.sh").write_text(f"#!/bin/sh\nmkdir -p runs; touch runs/$$ $$.ckpt\n{gate.wait}\n")
