@@ -69,7 +69,9 @@ def test_every_block_of_commands_is_run():
 
 
 def test_messages_name_pages_that_exist():
-    sources = [path for folder in ("cli", "coordinator", "shared", "worker") for path in PROJECT.glob(f"{folder}/**/*.rs")]
+    sources = [
+        path for folder in ("cli", "coordinator", "shared", "worker") for path in PROJECT.glob(f"{folder}/**/*.rs")
+    ]
     # A message or a help text may continue on the next line.
     text = re.sub(r"\\?\n\s*(?:/// )?", " ", "".join(path.read_text() for path in sources))
     named = set(re.findall(r"`lote +docs +([a-z-]+)`", text))
@@ -80,7 +82,9 @@ def test_messages_name_pages_that_exist():
 
 def test_the_manual_can_be_read_in_an_evening():
     generated = ("commands", "errors", "scenarios", "sizes", "slurm")
-    written = [page for page in PAGES if page.parent.name not in ("deploy", "development") and page.stem not in generated]
+    written = [
+        page for page in PAGES if page.parent.name not in ("deploy", "development") and page.stem not in generated
+    ]
 
     assert len(written) <= 24
     assert sum(len(page.read_text().split()) for page in written) <= 30_000

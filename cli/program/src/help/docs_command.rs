@@ -16,16 +16,25 @@ fn page_title(text: &str) -> &str {
     text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or_default()
 }
 
+/// Lists the users' guides and references, and then the other pages, without the decision records.
+fn list_pages(manual: &Manual) -> String {
+    let is_for_users =
+        |path: &str| path.starts_with("docs/guides/") || path.starts_with("docs/reference/");
+
+    let mut pages: Vec<_> =
+        manual.pages().filter(|(path, _)| !path.contains("/decisions/")).collect();
+    pages.sort_by_key(|(path, _)| !is_for_users(path));
+
+    pages
+        .into_iter()
+        .map(|(path, text)| format!("{:45} {}\n", page_name(path), page_title(text)))
+        .collect()
+}
+
 /// Looks the words up in the manual; `None` if nothing matches.
 fn look_up(manual: &Manual, query: &str) -> Option<String> {
     if query.is_empty() {
-        // Leave out the decision records, which are only for developers.
-        let pages = manual.pages().filter(|(path, _)| !path.contains("/decisions/"));
-        return Some(
-            pages
-                .map(|(path, text)| format!("{:40} {}\n", page_name(path), page_title(text)))
-                .collect(),
-        );
+        return Some(list_pages(manual));
     }
 
     if let Some((_, text)) = manual.find_page(query) {
@@ -58,10 +67,11 @@ mod tests {
         let files = [
             ("docs/reference/known-limitations.md", "# Limits\n\nOutput may\nbe lost."),
             ("docs/reference/errors.md", "# Errors\n"),
+            ("docs/development/testing.md", "# Testing\n"),
         ];
         let manual = Manual::new(files.map(|(path, text)| (path.to_owned(), text.as_bytes())));
         let answer = |query| look_up(&manual, query);
-        assert!(answer("").unwrap().contains("reference/errors "));
+        assert!(answer("").unwrap().starts_with("reference/errors "));
         assert!(answer("known-limitations").unwrap().starts_with("# Limits"));
         assert!(answer("errors").unwrap().starts_with("# Errors"));
         assert_eq!(
