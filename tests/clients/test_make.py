@@ -180,7 +180,10 @@ def test_pruning_frees_the_results_of_removed_inputs(user):
     user(LOUD)
 
     user("storage rm lote:texts@@/e")
-    (aside,) = re.findall(r"storage rm lote:(\S+)", user(LOUD))
+    said = user(LOUD)
+    assert "set aside 1 file" in said and "storage rm" not in said
+    (container,) = re.findall(r"lote-aside-loud@@-\w+", user("storage ls"))
+    aside = f"{container}/"
     assert list(user.files(aside).values()) == ["E\n"]
     assert "deleted the obsolete result" in user(with_options(LOUD, "--prune"))
 
@@ -317,7 +320,7 @@ def test_a_conflict_is_resolved_after_a_restart(own_cluster, tmp_path, gate, com
 
 def test_local_inputs_reach_only_their_own_tasks_and_user(user, lab, tmp_path):
     user.write({"reads/a.fq": "a", "reads/b.fq": "b", "reads/.hidden": "", "ref": "r", "scans/x/1": "1"})
-    stage = "make found@@ --each reads/*.fq --input ./ref --store {/.}.list 'ls ref reads/* >{/.}.list'"
+    stage = "make found@@ --each reads/*.fq --input ./ref --ignore reads --store {/.}.list 'ls ref reads/* >{/.}.list'"
     assert "ls ref" in user(with_options(stage, "--dry-run")) and "lote-inputs" not in user("storage ls")
     user(stage)
     assert user.files("found@@") == {"a.list": "reads/a.fq\nref\n", "b.list": "reads/b.fq\nref\n"}

@@ -65,7 +65,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_azure_names.py::test_a_container_gets_the_names_only_in_the_machines_network",
     "test_azure_names.py::test_in_a_lab_each_proxy_serves_only_its_own",
     "test_doctor.py::test_a_sound_lab_passes_for_a_person_and_for_the_operator",
-    "test_manual_examples_in_a_lab.py::test_gpus_pipeline_and_output",
+    "test_manual_examples_in_a_lab.py::test_gpus_and_pipelines",
     "test_finished_work.py::test_ten_restarts_of_the_coordinator[small]",
     "test_finished_work.py::test_something_else_fills_the_disk[large]",
     "test_finished_work.py::test_a_temporary_worker_finishes_its_upload",
@@ -165,6 +165,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_folder_histories.py::test_many_histories",
     "test_stored_pipeline.py::test_a_resumed_pipeline_equals_a_fresh_one",
     "test_stored_pipeline.py::test_make_exits_with_0_only_if",
+    // This test needs sshfs.
+    "test_folder_stages.py::test_machines_that_share_the_folder",
     // These tests each start the demo's six members, as the short suite does.
     "test_demo.py::test_a_nearly_full_disk_is_reported",
     "test_demo.py::test_ctrl_c_leaves_nothing",

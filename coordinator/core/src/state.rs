@@ -29,6 +29,7 @@ mod events;
 pub mod invariants;
 pub mod jobs;
 pub mod members;
+mod outage_samples;
 pub mod people;
 pub mod persistence;
 pub mod planner_view;

@@ -7,10 +7,11 @@
 
 pub mod locale;
 mod named_paths;
+pub(super) mod replaced_files;
 
 use self::locale::InheritedLocale;
 use crate::local_programs;
-use crate::submit::JobDescription;
+use crate::submit::LocalJob;
 use crate::submit::expansion::task_command::CommandWithFiles;
 use crate::submit::lists;
 use crate::submit::options::place_options::PlaceArguments;
@@ -133,11 +134,13 @@ pub struct LocalFiles {
 }
 
 /// Returns the job's digest. Adds the variables that the job inherits to those that the user has
-/// passed, and the programs that have to be sent to the other files. Blocks.
+/// passed, and the programs that have to be sent to the other files, except those that inputs have
+/// [`replaced`](replaced_files). Blocks.
 pub(super) fn prepare(
-    job: &JobDescription,
+    job: &LocalJob,
     place: &PlaceArguments,
     code: &[String],
+    replaced: &BTreeSet<String>,
     environment: &mut BTreeMap<String, String>,
     command: &mut CommandWithFiles,
 ) -> anyhow::Result<LocalDigest> {
@@ -178,7 +181,8 @@ pub(super) fn prepare(
     let is_requested = |path: &Path| {
         job.files.files.iter().any(|file| normalize(path).starts_with(normalize(file)))
     };
-    command.files.by_name.retain(|_, source| match source {
+    command.files.by_name.retain(|name, source| match source {
+        FileSource::File(_) if replaced.contains(name) => false,
         FileSource::File(path) => !is_in_project(path) || is_requested(path),
         FileSource::Text(_) | FileSource::Sent(..) => true,
     });
@@ -238,7 +242,7 @@ pub(super) fn prepare(
 }
 
 /// Names the programs that a stage compares, and those that a user may wrongly expect it to.
-fn note_programs(job: &JobDescription, programs: &LocalPrograms, has_search_path: bool) {
+fn note_programs(job: &LocalJob, programs: &LocalPrograms, has_search_path: bool) {
     let list = |paths: Vec<&PathBuf>| {
         one_line(&Vec::from_iter(paths.iter().map(|path| path.to_string_lossy())).join(", "))
     };
@@ -261,7 +265,7 @@ fn note_programs(job: &JobDescription, programs: &LocalPrograms, has_search_path
 }
 
 fn list_project(
-    job: &JobDescription,
+    job: &LocalJob,
     code: &[String],
     environment: &BTreeMap<String, String>,
     command: &CommandWithFiles,

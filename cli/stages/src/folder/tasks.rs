@@ -1,6 +1,7 @@
 //! Reads the tasks and the variables of a command, and notes them in the record. Blocking.
 
 use super::files::FolderFiles;
+use super::ignored_variables;
 use super::paths::FilePath;
 use super::plan::Environment;
 use super::record::{PendingTask, Stage, TaskOrigin, TaskValues};
@@ -9,7 +10,7 @@ use lote_api::job_control::submission::SubmissionTasks;
 use lote_api::stored_jobs::array_variables;
 use lote_jobs::submit::expansion::selected_files::{EmptySelection, select_local};
 use lote_jobs::submit::options::place_options::TaskVariables;
-use lote_jobs::submit::{JobDescription, TasksToSubmit};
+use lote_jobs::submit::{LocalJob, TasksToSubmit};
 use lote_reads::variables;
 use lote_types::model::files::result_stamp::{Digest, DigestHasher};
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_number};
@@ -31,7 +32,7 @@ impl StageTasks {
     pub fn read(
         workspace: &mut Workspace,
         name: &str,
-        job: &JobDescription,
+        job: &LocalJob,
     ) -> anyhow::Result<StageTasks> {
         let ignored = job.observe.ignored_paths();
         let ignored = ignored.iter().map(|path| workspace.to_record_path(path)).collect();
@@ -85,7 +86,7 @@ impl StageTasks {
     }
 }
 
-fn find_origin(workspace: &Workspace, job: &JobDescription) -> TaskOrigin {
+fn find_origin(workspace: &Workspace, job: &LocalJob) -> TaskOrigin {
     if let Some(pattern) = job.inputs.local_pattern() {
         let selects_folders = job.tasks.lists.each_folder.is_some();
         return TaskOrigin::Selection { pattern: pattern.to_owned(), selects_folders };
@@ -103,7 +104,7 @@ fn find_origin(workspace: &Workspace, job: &JobDescription) -> TaskOrigin {
 fn select_inputs(
     workspace: &Workspace,
     name: &str,
-    job: &JobDescription,
+    job: &LocalJob,
 ) -> anyhow::Result<Option<Vec<String>>> {
     // The stage may have consumed all of its inputs.
     let has_run = !workspace.record.stages[name].tasks.is_empty();
@@ -119,7 +120,7 @@ fn select_inputs(
 }
 
 /// Also returns the digest of the variables that the user has passed by name, which always count.
-fn read_environment(job: &JobDescription, salt: Digest) -> anyhow::Result<(Environment, Digest)> {
+fn read_environment(job: &LocalJob, salt: Digest) -> anyhow::Result<(Environment, Digest)> {
     let TaskVariables { environment: mut values, chosen } = job.place.expected_variables()?;
     if let Some(numbers) = &job.tasks.array {
         let of_array = array_variables::of(numbers.ranges()).into_iter();
@@ -129,7 +130,7 @@ fn read_environment(job: &JobDescription, salt: Digest) -> anyhow::Result<(Envir
 
     let counted = values.iter().filter(|(name, _)| variables::may_count(name));
     let digests = counted.map(|(name, value)| (name.clone(), variables::digest(salt, name, value)));
-    let environment = Environment {
+    let mut environment = Environment {
         variables: digests.collect(),
         ignored_variables: job.observe.ignored_variables().collect(),
         search_path: values.get("PATH").cloned().unwrap_or_default(),
@@ -142,6 +143,9 @@ fn read_environment(job: &JobDescription, salt: Digest) -> anyhow::Result<(Envir
             passed.add_digest(*digest);
         }
     }
+
+    // A variable that the command passes by name counts although the folder ignores it.
+    environment.ignored_variables.extend(ignored_variables::load()?);
     Ok((environment, passed.finish()))
 }
 

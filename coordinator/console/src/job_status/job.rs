@@ -8,7 +8,7 @@ use super::{job_labels, pipeline_graph};
 use crate::PageRequest;
 use crate::file_storage::results;
 use crate::format::{self, DisplayState, count, timestamp};
-use crate::forms::copy_job;
+use crate::forms::{NotCopyable, copy_job};
 use crate::job_control::job_resources;
 use crate::job_control::retry;
 use crate::job_control::retry::Retryable;
@@ -17,6 +17,7 @@ use crate::layout::{FormAction, HtmlPage, button, form, main_button};
 use crate::page_url::{PageUrl, encode, link};
 use crate::task_details::job_tasks;
 use crate::task_details::job_tasks::TaskFilter;
+use lote_api::actions::outcomes;
 use lote_api::task_details::resource_usage::SEES_NO_GPU_NOTE;
 use lote_coordinator::api::native::job_status::gpu_notes::has_task_without_gpu;
 use lote_coordinator::api::native::job_status::inspect::results_report;
@@ -42,7 +43,8 @@ struct JobPageContext<'a> {
     retryable: Retryable,
     /// Whether the page shows the job's only task instead of a table.
     is_single: bool,
-    can_be_copied: bool,
+    /// Whether the visitor can run the job again; `None` if the visitor can start no job.
+    copy: Option<Result<(), NotCopyable>>,
 }
 
 pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<HtmlPage> {
@@ -63,7 +65,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     job_charts::refresh_strips(&request.console, &[key]).await;
     let outlook = PageForecast::new(request, now);
     let retryable = Retryable::for_job(request, &name);
-    let can_be_copied = request.may_add() && matches!(copy_job(request, &id), Ok(Ok(_)));
+    let copy = if request.may_add() { copy_job(request, &id).ok() } else { None };
+    let copy = copy.map(|original| original.map(drop));
     let only_task = OnlyTask::for_job(request, key);
     let overview_html =
         job_overview::render(&job_overview::read(request, key), only_task.is_some());
@@ -83,7 +86,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
                 job,
                 outlook: &outlook,
                 retryable,
-                can_be_copied,
+                copy,
                 is_single: single.is_some(),
             }))
         })
@@ -204,6 +207,27 @@ impl JobPageContext<'_> {
         }
     }
 
+    fn delete_question(&self, is_retry: bool) -> String {
+        let question = if is_retry {
+            "Delete only this retry? The earlier runs of its tasks will count again."
+        } else if self.cluster.runs(self.job.key).nth(1).is_none() {
+            "Delete the job, with its tasks and their files?"
+        } else if self.job.spec.stored.is_some() {
+            "Delete the job and its retries, with their tasks and files?"
+        } else {
+            "Delete the job, with its tasks and their files? Its retries stay as jobs of their own."
+        };
+
+        let caller = &self.request.visitor.caller;
+        let label = |job: &JobRecord| job_names::label(self.cluster, caller, job).to_string();
+        let dependents = self.cluster.jobs_that_need(self.job.key);
+        let dependents: Vec<String> = dependents.into_iter().map(label).collect();
+        match outcomes::dependents_will_not_run(&label(self.job), &dependents) {
+            Some(warning) => format!("{question} Note that {warning}."),
+            None => question.to_owned(),
+        }
+    }
+
     fn head(&self) -> Markup {
         let request = self.request;
         let job = self.job;
@@ -217,15 +241,7 @@ impl JobPageContext<'_> {
         let name = display_name(self.cluster, &request.visitor.caller, job);
         let hidden_retries = self.cluster.runs(job.key).skip(1 + LINKED_RETRIES_MAX).count();
         let is_deleting = job.state == JobState::Deleting;
-        let delete_question = if first_run.is_some() {
-            "Delete only this retry? The earlier runs of its tasks will count again."
-        } else if self.cluster.runs(job.key).nth(1).is_none() {
-            "Delete the job, with its tasks and their files?"
-        } else if job.spec.stored.is_some() {
-            "Delete the job and its retries, with their tasks and files?"
-        } else {
-            "Delete the job, with its tasks and their files? Its retries stay as jobs of their own."
-        };
+        let delete_question = self.delete_question(first_run.is_some());
 
         let tab = |view: &str, text: &str| {
             let is_current = self.address.get("view") == view;
@@ -271,19 +287,20 @@ impl JobPageContext<'_> {
                             &action("end", Some("Cancel the job and its running tasks?")),
                         ))
                     }
-                    @if self.can_be_copied {
+                    @if self.copy == Some(Ok(())) {
                         a.button href=(format!("{}?like={}", link(&["new", "job"]), encode(id))) {
                             "Run again with changes"
                         }
                     }
                     @if !is_deleting {
-                        (button(request, "Delete …", &action("delete", Some(delete_question))))
+                        (button(request, "Delete …", &action("delete", Some(&delete_question))))
                     }
                 }
             }
             @if failed > 0 && self.retryable == Retryable::None && !is_deleting {
                 (retry::render_command_hint(request, &format!("@{}", job.key.0)))
             }
+            @if let Some(Err(obstacle)) = self.copy { p.note data-no-copy { (obstacle.text()) } }
             nav.tabs aria-label="Views of the job" {
                 (tab("", if self.is_single { "Overview" } else { "Tasks" }))
                 (tab("results", "Results"))

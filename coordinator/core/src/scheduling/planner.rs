@@ -1,5 +1,5 @@
 //! The planner: which of the tasks that claim cores, memory or GPUs start now, and on which
-//! machines (`docs/concepts/scheduling.md`).
+//! machines (`docs/development/behaviour/scheduling.md`).
 //!
 //! A plan goes through the waiting tasks of all pools in one [order](super::order). A task starts
 //! on the machine that [fits best](free_resources). The first task that fits nowhere
@@ -118,6 +118,8 @@ struct ResourcePlanner<'a> {
     cluster: &'a Cluster,
     local: Option<&'a LocalView<'a>>,
     purpose: PlanPurpose,
+    /// A job whose tasks are assumed to leave their machines whenever a reservation needs that.
+    yielding_job: Option<JobKey>,
     pools: Vec<ReadyPool<'a>>,
     order: QueueOrder<'a>,
     ready: ReadyTasks<'a>,
@@ -146,6 +148,7 @@ impl<'a> ResourcePlanner<'a> {
             cluster,
             local,
             purpose,
+            yielding_job: None,
             order: QueueOrder::new(now, cluster),
             ready: ReadyTasks::default(),
             machines: MachineTable::new(cluster, &pools, local, purpose),

@@ -62,11 +62,14 @@ impl Cluster {
     /// keys come only from the coordinator's own code.
     pub fn apply(&mut self, stamp: LogStamp, command: &Command, batch: &mut WriteBatch) -> Reply {
         let version = self.version();
+        let previous_time = self.clock.now();
         self.clock.advance(stamp.now, version, batch);
 
+        let mut context =
+            ApplyContext::new(self.clock.now(), stamp.index, version, command.account, batch);
+        self.sample_outage(&mut context, previous_time);
+
         let reply = self.operations.earlier_reply(command, version).unwrap_or_else(|| {
-            let mut context =
-                ApplyContext::new(self.clock.now(), stamp.index, version, command.account, batch);
             let reply = self.apply_action(&mut context, &command.action);
             self.settle(&mut context);
             self.tidy();

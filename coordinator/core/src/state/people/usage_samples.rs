@@ -2,7 +2,7 @@
 //!
 //! The first task start or end in a minute takes a sample of the state just before that change. The
 //! sample is therefore valid for every full minute since the previous sample, and nothing is
-//! written while nothing changes.
+//! written while nothing changes. An outage gets an empty sample (`state/outage_samples.rs`).
 
 use crate::state::cluster::Cluster;
 pub use crate::state::subjects::usage::samples::{RETENTION_MINUTES, UsageSample, minute};

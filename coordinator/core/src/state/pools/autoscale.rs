@@ -12,6 +12,7 @@
 //! From version 18, a pool without a formula gets a sample only when its counts have changed, so
 //! that an idle cluster writes nothing. The omitted samples are filled in when they are read.
 //! From version 19, no sample is omitted while tasks run, so a gap then means an outage.
+//! `state/outage_samples.rs` covers the outages that follow a sample without running tasks.
 
 use crate::autoscale::Targets;
 use crate::state::applying::apply_context::ApplyContext;
@@ -165,7 +166,8 @@ impl Cluster {
         self.pools.get(&pool).is_some_and(|pool| {
             let is_unchanged = pool.scaling.last_sample().is_some_and(|(_, last)| last == counts);
             let may_omit = pool.scaling.omits_samples(self.version())
-                && counts.stands_for_later_samples(self.version());
+                && counts.stands_for_later_samples(self.version())
+                && !pool.is_busy();
             !(is_unchanged && may_omit)
         })
     }

@@ -180,7 +180,7 @@ pub fn describe_wait(
     }
 }
 
-/// Like [`describe_wait`], and adds what the job's remotes are doing.
+/// Like [`describe_wait`], and adds which GPUs are withheld and what the job's remotes are doing.
 fn describe_job_wait(
     cluster: &Cluster,
     caller: &BatchCaller,
@@ -188,8 +188,9 @@ fn describe_job_wait(
     job: &JobRecord,
     reason: &WaitReason,
 ) -> String {
-    let text = describe_wait(cluster, caller, Some(job), reason);
-    remotes.extend_wait_reason(cluster, job, reason, text)
+    let mut clauses = vec![describe_wait(cluster, caller, Some(job), reason)];
+    clauses.extend(super::gpu_notes::describe_withheld_gpus(cluster, job, reason));
+    remotes.extend_wait_reason(cluster, job, reason, clauses.join("; "))
 }
 
 fn describe_task(
@@ -267,6 +268,11 @@ fn job_details(
         counts: super::jobs::task_counts(job),
         waiting: waiting.collect(),
         awaits: cluster.awaited_jobs(job).iter().map(|other| other.id.to_string()).collect(),
+        needed_by: cluster
+            .jobs_that_need(job.key)
+            .iter()
+            .map(|other| other.id.to_string())
+            .collect(),
         start: Some(cluster.start_conditions(job).into_owned()),
         results: results_report(cluster, caller, job),
         skipped_by: job.is_skipped().then(|| skipped_by(cluster, job)),

@@ -12,7 +12,7 @@ use crate::state::records::PoolRecord;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
 use crate::state::subjects::counters::Counters;
-use lote_types::model::{AccountId, AllocationState, PoolKey, PoolState, Timestamp};
+use lote_types::model::{AccountId, AllocationState, NodeState, PoolKey, PoolState, Timestamp};
 use lote_types::spec::AutoScale;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -273,8 +273,14 @@ impl AutoscaleState {
         }
     }
 
-    fn add_sample(&mut self, context: &mut ApplyContext, pool: &PoolRecord, counts: PoolCounts) {
-        let at = sample_time(context.now);
+    fn add_sample(
+        &mut self,
+        context: &mut ApplyContext,
+        pool: &PoolRecord,
+        time: Timestamp,
+        counts: PoolCounts,
+    ) {
+        let at = sample_time(time);
         if self.last_sample().is_some_and(|(last, _)| *last >= at) {
             return;
         }
@@ -308,6 +314,12 @@ impl AutoscaleState {
 }
 
 impl IndexedPool {
+    /// Whether a node runs a task. The leader then proposes every sample of the pool.
+    pub fn is_busy(&self) -> bool {
+        let running = |is_dedicated| self.counts.count(is_dedicated, NodeState::Running);
+        self.record.state == PoolState::Active && running(true) + running(false) > 0
+    }
+
     fn store_scaling(
         &mut self,
         context: &mut ApplyContext,
@@ -454,7 +466,31 @@ impl Pools {
         if let Some(pool) = self.by_key.get_mut(&key)
             && pool.record.state == PoolState::Active
         {
-            pool.scaling.add_sample(context, &pool.record, counts);
+            pool.scaling.add_sample(context, &pool.record, context.now, counts);
+        }
+    }
+
+    /// Records that no node was usable after `begin`, for up to `pools_max` pools whose last sample
+    /// would otherwise be repeated.
+    pub fn interrupt_samples(
+        &mut self,
+        context: &mut ApplyContext,
+        begin: Timestamp,
+        pools_max: usize,
+    ) {
+        let version = context.version;
+        let repeated = self.by_key.values_mut().filter_map(|pool| {
+            let (_, last) = *pool.scaling.last_sample()?;
+            let is_repeated = pool.record.state == PoolState::Active
+                && pool.scaling.omits_samples(version)
+                && last.stands_for_later_samples(version);
+            (is_repeated && last.usable > 0).then_some((pool, last))
+        });
+
+        let at = begin.plus_ms(SAMPLE_INTERVAL_MS);
+        for (pool, last) in repeated.take(pools_max) {
+            context.spend();
+            pool.scaling.add_sample(context, &pool.record, at, PoolCounts { usable: 0, ..last });
         }
     }
 }

@@ -3,6 +3,8 @@
 use super::UsageAccounting;
 use super::amounts::ComputeAmount;
 use super::decay::RecentUsage;
+use crate::state::applying::apply_context::ApplyContext;
+use crate::state::persistence::keys;
 use crate::state::records::Person;
 use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -100,6 +102,30 @@ impl UsageSamples {
 }
 
 impl UsageAccounting {
+    /// Records that nothing was measured since `begin`, for up to `accounts_max` accounts that have
+    /// running tasks.
+    pub fn interrupt_samples(
+        &mut self,
+        context: &mut ApplyContext,
+        begin: Timestamp,
+        accounts_max: usize,
+    ) {
+        let is_running = |recent: &RecentUsage| recent.running.amount != ComputeAmount::default();
+        let accounts = self.by_account.iter_mut();
+        let busy = accounts.filter(|(_, account)| account.recent_usage.values().any(is_running));
+
+        let nobody = BTreeMap::new();
+        for (id, account) in busy.take(accounts_max) {
+            for (at, people) in [(begin, &account.recent_usage), (context.now, &nobody)] {
+                account.samples.record(at, people);
+                if let Some(sample) = account.samples.take_unwritten() {
+                    context.spend();
+                    context.put(keys::sample(*id, sample.position()), sample);
+                }
+            }
+        }
+    }
+
     /// Restores the stored samples, discarding those taken as a side effect of loading tasks.
     pub(super) fn load_samples(&mut self, samples: Vec<(AccountId, UsageSample)>) {
         for account in self.by_account.values_mut() {
