@@ -45,6 +45,7 @@ impl UsageByMinute {
 mod tests {
     use super::*;
     use crate::state::subjects::usage::samples::MINUTE_MS;
+    use crate::state::Action;
     use crate::state::testing::*;
     use lote_types::model::Resources;
 
@@ -60,6 +61,14 @@ mod tests {
         )
     }
 
+    /// Lets time pass in a cluster whose leader takes its samples.
+    fn run_for_minutes(w: &mut World, minutes: u32) {
+        for _ in 0..minutes {
+            w.pass_ms(MINUTE_MS);
+            w.ok(Action::PoolsSampled { samples: Vec::new() });
+        }
+    }
+
     #[test]
     fn what_ran_is_known_for_each_minute_of_a_day() {
         let mut w = World::new();
@@ -73,10 +82,9 @@ mod tests {
         let first = w.task_named("anna", "0").key;
         let second = w.task_named("ben", "0").key;
         let first = w.run(node, first);
-        w.pass_ms(10 * MINUTE_MS);
+        run_for_minutes(&mut w, 10);
         w.run(node, second);
-        let rows = w.rows.len();
-        w.pass_ms(5 * MINUTE_MS);
+        run_for_minutes(&mut w, 5);
         w.exit(node, first, 0);
         let anna = vec![(Some("anna".to_owned()), 1_000)];
         let both = vec![anna[0].clone(), (Some("ben".to_owned()), 1_000)];
@@ -87,7 +95,7 @@ mod tests {
         assert_eq!(at(&w, begin + 11), Some(both.clone()));
         assert_eq!(at(&w, begin + 15), Some(both));
         assert_eq!(at(&w, begin + 16), Some(vec![(Some("ben".to_owned()), 1_000)]));
-        assert!(w.rows.len() > rows);
+        assert_eq!(w.cluster.usage.of_account(ACCOUNT).unwrap().samples.all().len(), 3);
         assert_eq!(w.reload().digest(), w.cluster.digest());
     }
 
@@ -113,7 +121,7 @@ mod tests {
         assert_eq!(w.reload().digest(), w.cluster.digest());
         // Nothing changes for three days, so one sample covers all of them.
         let attempt = begin(&mut w);
-        w.pass_ms(3 * u64::from(RETENTION_MINUTES) * MINUTE_MS);
+        run_for_minutes(&mut w, 3 * RETENTION_MINUTES);
         w.exit(node, attempt, 0);
         let yesterday = minute(w.now) - RETENTION_MINUTES;
         assert_eq!(at(&w, yesterday).map(|people| people.len()), Some(1));
