@@ -141,6 +141,7 @@ impl PathComparison<'_> {
             (Fact::Missing, _) => return Some(Change::Appeared(path)),
 
             (Fact::Denied, _) => return self.judge_denial(path, files),
+            _ if !entry.is_sent() && is_database_index(&path, files) => true,
             (Fact::InputListing(names), _) => {
                 self.find_unlisted_files(names, &path, files, findings);
                 true
@@ -290,6 +291,12 @@ pub(super) fn has_same_stamp(earlier: FileStamp, today: FileStamp, is_volatile: 
     let knows_change = earlier.changed_ns.is_some() && !is_volatile;
     let changed_ns = if knows_change { today.changed_ns } else { earlier.changed_ns };
     earlier == FileStamp { changed_ns, ..today }
+}
+
+/// Every reader of an SQLite database rewrites its `-shm` file. The commits are in its `-wal`.
+fn is_database_index(path: &Path, files: &mut dyn LocalFiles) -> bool {
+    let database = path.as_os_str().as_bytes().strip_suffix(b"-shm");
+    database.is_some_and(|database| matches!(files.look(as_path(database)), Found::File(_)))
 }
 
 pub fn is_by_product_name(name: &[u8]) -> bool {

@@ -521,3 +521,11 @@ fn a_changed_variable_comes_with_the_file_that_names_it() {
         assert_eq!(stage.change(), Some(Change::Variable { name: name.to_owned(), named_in }));
     }
 }
+
+#[test]
+fn the_index_beside_a_database_does_not_count() {
+    let files = [("/d/db", ""), ("/d/db-shm", "two"), ("/d/db-wal", "two"), ("/d/a-shm", "two")];
+    for (path, counts) in [("/d/db-shm", false), ("/d/db-wal", true), ("/d/a-shm", true)] {
+        assert_eq!(Stage::new(&files, &[(path, file("one"))]).change().is_some(), counts, "{path}");
+    }
+}

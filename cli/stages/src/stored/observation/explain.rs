@@ -227,7 +227,7 @@ pub(super) fn describe(change: &Change) -> String {
             format!("a task was denied access to `{}`, which you can read", short_path(path))
         }
         Change::AtHome(path) => {
-            format!("a task lacked `{}`, because its HOME is its scratch folder", short_path(path))
+            format!("a task whose HOME is its scratch folder lacked your `{}`", short_path(path))
         }
         Change::Mixed(path) => {
             format!("a task took the project's file `{}` for an input", short_path(path))
