@@ -119,7 +119,7 @@ fn mentioned_paths(file: &SourceFile) -> Vec<Segments> {
     let mut prefixes = vec![String::new()];
 
     for (_, line) in production_lines(file) {
-        let code = line.split("//").next().unwrap_or_default();
+        let code = without_visibility(line.split("//").next().unwrap_or_default());
         for piece in code.split_inclusive(|c| !is_in_path(c)) {
             let word = piece.trim_end_matches(|c| !is_in_path(c));
             let path = format!("{}{word}", prefixes.last().map_or("", String::as_str));
@@ -135,6 +135,12 @@ fn mentioned_paths(file: &SourceFile) -> Vec<Segments> {
         }
     }
     paths
+}
+
+/// The path in `pub(in crate::state)` imports nothing.
+fn without_visibility(code: &str) -> &str {
+    let restricted = code.trim_start().strip_prefix("pub(in ");
+    restricted.and_then(|rest| rest.split_once(')')).map_or(code, |(_, rest)| rest)
 }
 
 fn is_in_path(character: char) -> bool {

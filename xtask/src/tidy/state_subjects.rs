@@ -123,7 +123,8 @@ mod tests {
     fn a_subject_may_import_those_below_it_and_the_shared_modules() {
         let text = "use super::Pools;\n\
                     use crate::state::records::NodeRecord;\n\
-                    use crate::state::subjects::{ensure, hosts::Hosts};";
+                    use crate::state::subjects::{ensure, hosts::Hosts};\n\
+                    pub(in crate::state) fn grant() {}";
 
         assert_eq!(complaints("state/subjects/pools/nodes", text), [""; 0]);
     }
