@@ -53,6 +53,14 @@ def test_a_task_in_her_folder_gets_her_variables_but_no_secrets(machine, cluster
     assert "another value of $SEED" in machine.run("ann", *shlex.split(f"{resume} a"), env={"SEED": "2"}).stderr
 
 
+def test_a_stage_in_her_folder_runs_again_if_a_variable_that_it_names_changes(machine, cluster):
+    stage = "make fit 'echo $SEED $(id -un) >fit.txt'"
+    assert "1 to run" in run(machine, "ann", stage, SHELL)
+    assert "0 to run" in run(machine, "ann", stage, SHELL)
+    assert "SEED has changed" in run(machine, "ann", stage, {"SEED": "2"})
+    assert (machine.folder / "ann" / "fit.txt").read_text() == "2 ann\n"
+
+
 def test_sharing_shows_no_variable_that_a_job_has_by_default(machine, cluster, tmp_path):
     folder = machine.folder / "ann"
     folder.chmod(0o777)
