@@ -187,7 +187,7 @@ fn uploads_follow_their_condition_and_only_the_final_attempt() {
 
 #[test]
 fn an_observed_command_that_fails_for_good_stores_its_reads() {
-    let observed = AttemptSettings { stores_failed_reads: true, ..simple() };
+    let observed = AttemptSettings { stores_failed_reads: true, uploads: Vec::new(), ..plan() };
     let upload = vec![AttemptEffect::Upload(Vec::new())];
     check_running(observed.clone(), &[(200, exited(1, ExitCause::Itself), upload)]);
 
