@@ -38,7 +38,7 @@ pub struct OtherWaitingJobs<'a> {
     now: Timestamp,
     pools: Vec<WaitingPool<'a>>,
     /// Whether a job waits for all tasks of `job`, wherever they run, as it does for a limit.
-    awaits_all: bool,
+    needs_all_tasks: bool,
     /// The answers so far. The tasks of one job on one node hold the same.
     awaited_nodes: BTreeMap<NodeKey, bool>,
     reservations: OnceCell<Vec<TaskReservation>>,
@@ -51,7 +51,7 @@ impl<'a> OtherWaitingJobs<'a> {
             job,
             now,
             pools: Vec::new(),
-            awaits_all: false,
+            needs_all_tasks: false,
             awaited_nodes: BTreeMap::new(),
             reservations: OnceCell::new(),
         };
@@ -68,11 +68,11 @@ impl<'a> OtherWaitingJobs<'a> {
         });
         let mut tasks: Vec<WaitingTask<'a>> =
             jobs.flat_map(|job| view.first_tasks(job)).take(WAITING_KINDS_MAX).collect();
-        self.awaits_all |= tasks.len() == WAITING_KINDS_MAX;
+        self.needs_all_tasks |= tasks.len() == WAITING_KINDS_MAX;
 
         tasks.retain(|task| {
             let limit_is_held_by_job = self.find_reached_limit(&view, task);
-            self.awaits_all |= limit_is_held_by_job == Some(true);
+            self.needs_all_tasks |= limit_is_held_by_job == Some(true);
             limit_is_held_by_job.is_none()
         });
         if tasks.is_empty() {
@@ -113,7 +113,7 @@ impl<'a> OtherWaitingJobs<'a> {
 
         let is_room_awaited = match self.awaited_nodes.get(&node.key) {
             Some(is_awaited) => *is_awaited,
-            None => self.awaits_all || self.is_room_awaited(task, node.key, node.host),
+            None => self.needs_all_tasks || self.is_room_awaited(task, node.key, node.host),
         };
         self.awaited_nodes.insert(node.key, is_room_awaited);
 

@@ -1,4 +1,5 @@
-//! Finds the tasks that would wait for their own jobs for ever (`docs/concepts/scheduling.md`).
+//! Finds the tasks that would wait for their own jobs for ever
+//! (`docs/development/behaviour/scheduling.md`).
 //!
 //! A task that waits for a job keeps its cores, which the job may need. Only the waiting command
 //! knows that it waits, so it repeats that to each coordinator every few seconds. These reports are

@@ -44,8 +44,8 @@ impl UsageByMinute {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::subjects::usage::samples::MINUTE_MS;
     use crate::state::Action;
+    use crate::state::subjects::usage::samples::MINUTE_MS;
     use crate::state::testing::*;
     use lote_types::model::Resources;
 
