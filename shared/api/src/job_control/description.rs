@@ -175,8 +175,8 @@ impl JobDescription {
         submission
     }
 
-    /// Adds those of Slurm's array variables that the job lacks. They describe the whole array, even
-    /// if only some tasks run. A job from Slurm's commands gets them from its worker.
+    /// Adds those of Slurm's array variables that the job lacks. They describe the whole array,
+    /// even if only some tasks run. A job from Slurm's commands gets them from its worker.
     fn add_array_variables(&self, submission: &mut Submission) {
         let Submission { environment, process, .. } = submission;
         let Some(numbers) = self.tasks.values.numbers().filter(|_| process.slurm.is_none()) else {
