@@ -136,4 +136,4 @@ def test_a_second_machine_only_adds(ann):
     ann("lote host resume desk; lote job wait nightly:job-1-notify; lote status --check")
     assert ann("cat ran notices") == "desk\nnightly:job-1: 0 succeeded, 1 failed\n"
     for command in ("list", "show nightly"):
-        assert "nightly:job-1 has failed" in ann(f"lote schedule {command}")
+        assert "nightly:job-1 has completed with a failure" in ann(f"lote schedule {command}")

@@ -3,7 +3,10 @@
 #include <stdlib.h>
 /* Tasks do not get the worker's $STAND_IN. */
 #define getenv(name) "/run"
+/* The doctor compares NVML's UUIDs with CUDA's, so they need their full length. */
+#define nvmlDeviceGetUUID short_uuid
 #include "nvml.c"
+#undef nvmlDeviceGetUUID
 #undef getenv
 
 enum { NO_DEVICE = 100 };
