@@ -126,12 +126,12 @@ pub(crate) struct StageReader<'a> {
     pub chunks: &'a ChunkStore,
     pub losses: &'a LossReport,
     pub caller: &'a BatchCaller,
-    /// Cancelled once nobody waits for the result.
+    /// Cancelled when the client has disconnected.
     pub abandoned: CancellationToken,
 }
 
 impl<'a> StageReader<'a> {
-    /// Fails once nobody waits for the result. Long loops call this for each task of a stage.
+    /// Fails if the client has disconnected. Long loops call this for each task of a stage.
     pub fn check_wanted(&self) -> Result<(), Error> {
         if self.abandoned.is_cancelled() {
             tracing::info!("stopped checking a stored job, because its client has gone");
@@ -235,7 +235,7 @@ impl<'a> StageReader<'a> {
     }
 
     /// Looks up today's inputs of a recipe. `outdated_lists` replace those of the last saved check.
-    /// Returns `None` if the cluster has lost that check or its secret, or if nobody waits for it.
+    /// Returns `None` if the cluster has lost that check or its secret, or if the client has gone.
     pub fn observe(
         &self,
         recipe: Recipe,

@@ -30,8 +30,8 @@ const ASSUME_ALIVE_FOR: Duration = Duration::from_secs(2);
 /// How long to wait for a silent coordinator when the request cannot go to another one. Also the
 /// time after which no retry starts.
 pub(crate) const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
-/// After a request has waited that long in vain, further ones fail at once for this time. Otherwise
-/// a command that goes on after a failed lookup would wait twice.
+/// After a request has timed out, further requests fail immediately for this long. Otherwise a
+/// command that continues after a failed lookup would wait twice.
 const ASSUME_SILENT_FOR: Duration = Duration::from_secs(1);
 
 /// Whether a request may be sent again although a coordinator may have received it.

@@ -114,9 +114,9 @@ impl UsageAccounting {
         let accounts = self.by_account.iter_mut();
         let busy = accounts.filter(|(_, account)| account.recent_usage.values().any(is_running));
 
-        let nobody = BTreeMap::new();
+        let no_usage = BTreeMap::new();
         for (id, account) in busy.take(accounts_max) {
-            for (at, people) in [(begin, &account.recent_usage), (context.now, &nobody)] {
+            for (at, people) in [(begin, &account.recent_usage), (context.now, &no_usage)] {
                 account.samples.record(at, people);
                 if let Some(sample) = account.samples.take_unwritten() {
                     context.spend();
