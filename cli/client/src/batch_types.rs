@@ -239,10 +239,57 @@ impl<T> Serialize for WithJson<T> {
     }
 }
 
+/// An answer of the Batch API. Unlike `deserialize`, these methods are not generic, so each type's
+/// deserializer is compiled only in this crate.
+pub trait BatchAnswer: Sized {
+    fn from_borrowed_json(json: &Value) -> serde_json::Result<Self>;
+
+    fn from_json(json: Value) -> serde_json::Result<Self> {
+        Self::from_borrowed_json(&json)
+    }
+}
+
+macro_rules! batch_answers {
+    ($($answer:ty),*) => {
+        $(
+            impl BatchAnswer for $answer {
+                fn from_borrowed_json(json: &Value) -> serde_json::Result<Self> {
+                    Self::deserialize(json)
+                }
+            }
+        )*
+    };
+}
+
+batch_answers!(BatchPool, BatchNode, BatchJob, JobTaskCounts, BatchTask);
+batch_answers!(BatchSchedule, BatchFile, ResourceId);
+
+impl BatchAnswer for Value {
+    fn from_borrowed_json(json: &Value) -> serde_json::Result<Self> {
+        Ok(json.clone())
+    }
+
+    fn from_json(json: Value) -> serde_json::Result<Self> {
+        Ok(json)
+    }
+}
+
+impl<T: BatchAnswer> BatchAnswer for WithJson<T> {
+    fn from_borrowed_json(json: &Value) -> serde_json::Result<Self> {
+        Self::from_json(json.clone())
+    }
+
+    fn from_json(json: Value) -> serde_json::Result<Self> {
+        Ok(WithJson { typed: T::from_borrowed_json(&json)?, json })
+    }
+}
+
 /// Reads an answer that is at hand as JSON. `null` counts as an answer without members.
-pub fn read<T: DeserializeOwned + Default>(json: &Value) -> anyhow::Result<T> {
-    let typed = Option::<T>::deserialize(json).context("could not read the cluster's answer")?;
-    Ok(typed.unwrap_or_default())
+pub fn read<T: BatchAnswer + Default>(json: &Value) -> anyhow::Result<T> {
+    if json.is_null() {
+        return Ok(T::default());
+    }
+    T::from_borrowed_json(json).context("could not read the cluster's answer")
 }
 
 /// Sets those of `members` in the object `target` that are not `null`.

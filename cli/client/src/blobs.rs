@@ -15,6 +15,7 @@ use super::{Client, encode_path, error_code, error_status};
 use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures::future::BoxFuture;
 use indicatif::ProgressBar;
 use lote_api::file_storage::storage::INCLUDE_ONLY_INTACT;
 use lote_shared::blob_list::{self, BlobDetails, ListingEntry};
@@ -216,29 +217,31 @@ impl Client {
     }
 
     /// All entries of a list, page by page.
-    async fn list_entries(
-        &self,
-        path: &str,
-        query: &[(&str, &str)],
-    ) -> anyhow::Result<Vec<(String, ListedBlob)>> {
-        let mut entries = Vec::new();
-        let mut marker = String::new();
-        loop {
-            let mut query: BTreeMap<&str, &str> =
-                query.iter().copied().chain([("comp", "list")]).collect();
-            if !marker.is_empty() {
-                query.insert("marker", &marker);
-            }
-            let query: Vec<_> = query.into_iter().collect();
+    fn list_entries<'a>(
+        &'a self,
+        path: &'a str,
+        query: &'a [(&'a str, &'a str)],
+    ) -> BoxFuture<'a, anyhow::Result<Vec<(String, ListedBlob)>>> {
+        Box::pin(async move {
+            let mut entries = Vec::new();
+            let mut marker = String::new();
+            loop {
+                let mut query: BTreeMap<&str, &str> =
+                    query.iter().copied().chain([("comp", "list")]).collect();
+                if !marker.is_empty() {
+                    query.insert("marker", &marker);
+                }
+                let query: Vec<_> = query.into_iter().collect();
 
-            let page = self.fetch_listing(path, &query).await?;
-            entries.extend(page.entries.into_iter().map(ListedBlob::with_name));
+                let page = self.fetch_listing(path, &query).await?;
+                entries.extend(page.entries.into_iter().map(ListedBlob::with_name));
 
-            match page.next {
-                Some(next) => marker = next,
-                None => return Ok(entries),
+                match page.next {
+                    Some(next) => marker = next,
+                    None => return Ok(entries),
+                }
             }
-        }
+        })
     }
 
     pub async fn put_blob(
@@ -265,20 +268,24 @@ impl Client {
         self.send_repeatable(&BlobRequest { headers, ..request }).await.map(drop)
     }
 
-    async fn put_whole(
-        &self,
-        path: &str,
-        body: &UploadBody,
+    fn put_whole<'a>(
+        &'a self,
+        path: &'a str,
+        body: &'a UploadBody,
         mode: Option<u32>,
-    ) -> anyhow::Result<()> {
-        let etag =
-            if body.length < LOOK_UP_FROM_BYTES { None } else { self.fetch_etag(path).await? };
-        let mode = mode.map(mode_header);
-        let headers = &mut vec![("x-ms-blob-type", "BlockBlob")];
-        headers.extend(mode.iter().map(|(header, value)| (header.as_str(), value.as_str())));
+    ) -> BoxFuture<'a, anyhow::Result<()>> {
+        Box::pin(async move {
+            let etag =
+                if body.length < LOOK_UP_FROM_BYTES { None } else { self.fetch_etag(path).await? };
+            let mode = mode.map(mode_header);
+            let headers = &mut vec![("x-ms-blob-type", "BlockBlob")];
+            headers.extend(mode.iter().map(|(header, value)| (header.as_str(), value.as_str())));
 
-        let request = BlobRequest::new(Method::PUT, path, &[]);
-        self.write_blob(BlobRequest { headers, body: Some(body), ..request }, etag).await.map(drop)
+            let request = BlobRequest::new(Method::PUT, path, &[]);
+            self.write_blob(BlobRequest { headers, body: Some(body), ..request }, etag)
+                .await
+                .map(drop)
+        })
     }
 
     pub async fn get_blob_range(

@@ -1,18 +1,18 @@
 //! Calls the routes of [`lote_api::routes`].
 
 use crate::connection::coordinator_failover::ResendPolicy;
-use crate::{Client, name_new_resource};
-use lote_api::routes::{EncodedRequest, Repetition, RouteMethod, RouteRequest};
+use crate::{Client, name_new_resource, unreadable};
+use futures::future::BoxFuture;
+use lote_api::routes::{Decoder, EncodedRequest, Repetition, RouteMethod, RouteRequest};
 use reqwest::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::marker::PhantomData;
 
 /// The answer `A` of a route, as the coordinator sent it. It is parsed only when it is read, so a
 /// change does not fail because of a confirmation that the command does not need.
 pub struct Answer<A> {
     raw: RawAnswer,
-    answer: PhantomData<fn() -> A>,
+    decoder: Decoder<A>,
 }
 
 struct RawAnswer {
@@ -27,45 +27,48 @@ impl Client {
         &self,
         request: impl Into<RouteRequest<(), A>>,
     ) -> anyhow::Result<Answer<A>> {
-        let raw = self.send_encoded(request.into().into_encoded()).await?;
-        Ok(Answer { raw, answer: PhantomData })
+        let request = request.into();
+        let decoder = request.decoder();
+        let raw = self.send_encoded(request.into_encoded()).await?;
+        Ok(Answer { raw, decoder })
     }
 
     /// Makes a [`call`](Client::call), and reads its answer.
-    pub async fn ask<A: DeserializeOwned>(
-        &self,
-        request: impl Into<RouteRequest<(), A>>,
-    ) -> anyhow::Result<A> {
-        self.send_encoded(request.into().into_encoded()).await?.read()
+    pub async fn ask<A>(&self, request: impl Into<RouteRequest<(), A>>) -> anyhow::Result<A> {
+        self.call(request).await?.read()
     }
 
     /// Like [`Client::ask`], for the `GET` of a command that follows a job: waits for a cluster
     /// that restarts or has lost its majority.
-    pub async fn ask_patiently<A: DeserializeOwned>(
+    pub async fn ask_patiently<A>(
         &self,
         request: impl Into<RouteRequest<(), A>>,
     ) -> anyhow::Result<A> {
-        let request = request.into().into_encoded();
-        assert_eq!(request.method, RouteMethod::Get);
-        self.fetch_patiently(&request.path).await
+        let request = request.into();
+        let decoder = request.decoder();
+        let EncodedRequest { method, path, .. } = request.into_encoded();
+        assert_eq!(method, RouteMethod::Get);
+        decoder(&self.get_patiently(&path).await?).map_err(|error| unreadable(&path, error))
     }
 
-    async fn send_encoded(&self, request: EncodedRequest) -> anyhow::Result<RawAnswer> {
-        let EncodedRequest { method, path, body, repetition, new_id, .. } = request;
-        let method = match method {
-            RouteMethod::Get => Method::GET,
-            RouteMethod::Post => Method::POST,
-            RouteMethod::Put => Method::PUT,
-            RouteMethod::Delete => Method::DELETE,
-        };
-        let resend = match repetition {
-            Repetition::Repeatable => ResendPolicy::Safe,
-            Repetition::Once => ResendPolicy::Never,
-        };
+    fn send_encoded(&self, request: EncodedRequest) -> BoxFuture<'_, anyhow::Result<RawAnswer>> {
+        Box::pin(async move {
+            let EncodedRequest { method, path, body, repetition, new_id, .. } = request;
+            let method = match method {
+                RouteMethod::Get => Method::GET,
+                RouteMethod::Post => Method::POST,
+                RouteMethod::Put => Method::PUT,
+                RouteMethod::Delete => Method::DELETE,
+            };
+            let resend = match repetition {
+                Repetition::Repeatable => ResendPolicy::Safe,
+                Repetition::Once => ResendPolicy::Never,
+            };
 
-        let response = self.batch_request(method, &path, body, resend).await;
-        let body = response.map_err(|error| name_new_resource(error, &new_id))?;
-        Ok(RawAnswer { path, body })
+            let response = self.batch_request(method, &path, body, resend).await;
+            let body = response.map_err(|error| name_new_resource(error, &new_id))?;
+            Ok(RawAnswer { path, body })
+        })
     }
 }
 
@@ -74,14 +77,15 @@ impl<A> Answer<A> {
     pub fn json(&self) -> anyhow::Result<Value> {
         self.raw.json()
     }
+
+    pub fn read(&self) -> anyhow::Result<A> {
+        self.raw.explain((self.decoder)(&self.raw.json()?))
+    }
 }
 
 impl<A: DeserializeOwned> Answer<A> {
-    pub fn read(&self) -> anyhow::Result<A> {
-        self.raw.read()
-    }
-
-    /// Like [`Answer::read`], but faster. It compiles a second deserializer for `A`.
+    /// Like [`Answer::read`], but faster. Each crate that calls it compiles another deserializer
+    /// for `A`, so call it only below a boxed future.
     pub(crate) fn read_large(&self) -> anyhow::Result<A> {
         self.raw.explain(serde_json::from_slice(&self.raw.body))
     }
@@ -92,16 +96,8 @@ impl RawAnswer {
         self.explain(serde_json::from_slice(&self.body))
     }
 
-    fn read<A: DeserializeOwned>(&self) -> anyhow::Result<A> {
-        self.explain(serde_json::from_value(self.json()?))
-    }
-
     fn explain<T>(&self, parsed: serde_json::Result<T>) -> anyhow::Result<T> {
-        parsed.map_err(|error| self.unreadable(error))
-    }
-
-    fn unreadable(&self, error: serde_json::Error) -> anyhow::Error {
-        anyhow::Error::new(error).context(format!("could not read the response from {}", self.path))
+        parsed.map_err(|error| unreadable(&self.path, error))
     }
 }
 
@@ -113,7 +109,7 @@ mod tests {
 
     fn answer(body: &str) -> Answer<ArrayProgress> {
         let raw = RawAnswer { path: "/lote/jobs/fit/array".to_owned(), body: body.into() };
-        Answer { raw, answer: PhantomData }
+        Answer { raw, decoder: lote_api::routes::ARRAY_PROGRESS.at(["fit"]).decoder() }
     }
 
     #[test]

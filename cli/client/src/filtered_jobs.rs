@@ -1,6 +1,7 @@
 //! Lists and cancels jobs by a filter, which the coordinator applies.
 
 use crate::Client;
+use futures::future::BoxFuture;
 use lote_api::job_status::job_filter::{CancelRequest, CancelResponse, JobQuery, QueueFilter};
 use lote_api::job_status::job_views::JobList;
 use lote_api::routes;
@@ -34,20 +35,22 @@ impl Client {
     }
 
     /// Fetches all jobs that match a query, page by page.
-    pub async fn jobs(&self, mut query: JobQuery) -> anyhow::Result<JobList> {
-        let mut list = JobList::default();
-        loop {
-            // Write `%` and `&` as JSON escapes, because they are special in a URL query. In JSON
-            // they occur only inside strings.
-            let text =
-                serde_json::to_string(&query)?.replace('%', "\\u0025").replace('&', "\\u0026");
-            let page = self.call(routes::LIST_JOBS.request().query("query", &text)).await?;
+    pub fn jobs(&self, mut query: JobQuery) -> BoxFuture<'_, anyhow::Result<JobList>> {
+        Box::pin(async move {
+            let mut list = JobList::default();
+            loop {
+                // Write `%` and `&` as JSON escapes, because they are special in a URL query. In
+                // JSON they occur only inside strings.
+                let text =
+                    serde_json::to_string(&query)?.replace('%', "\\u0025").replace('&', "\\u0026");
+                let page = self.call(routes::LIST_JOBS.request().query("query", &text)).await?;
 
-            query.after = list.add(page.read_large()?);
-            if query.after.is_none() {
-                return Ok(list);
+                query.after = list.add(page.read_large()?);
+                if query.after.is_none() {
+                    return Ok(list);
+                }
             }
-        }
+        })
     }
 
     /// Cancels the jobs that match a filter and that the caller may change.

@@ -5,6 +5,9 @@
 //! keys. So this crate computes both signatures (`batch-wire.md` §3, `blob-wire.md` §3) and leaves
 //! the rest to `reqwest`. The client knows all coordinators; `coordinators` decides which one gets
 //! a request, and whether the request is repeated.
+//!
+//! An `async fn` is compiled again in every crate that awaits it, with all that it awaits in turn.
+//! So the larger functions return boxed futures.
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
 
@@ -30,6 +33,7 @@ use self::connection::tls::{self, ClusterHttp};
 use self::identity::{env_file, selected_account, sign_in};
 use self::local_cluster::{data_dir, personal_queue};
 
+use batch_types::BatchAnswer;
 pub use blobs::files::{FileChanged, FileTransfers};
 pub use blobs::{BlobFingerprint, ListedBlob};
 pub use call::Answer;
@@ -40,14 +44,13 @@ use lote_api::errors::Code;
 pub use lote_api::routes::encode_segment;
 use lote_terminal::note;
 use reporting::api_error::{ApiError, ErrorBody};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
 use crate::reporting::error_report::command_error;
 use anyhow::{Context, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use identity::sign_in::RenewingPass;
 use lote_api::access::accounts::ACCOUNT_HEADER;
 use lote_api::command_codes::CommandCode;
@@ -103,12 +106,24 @@ struct StreamingResponse {
     response: Response,
 }
 
-#[derive(Deserialize)]
-struct ListPage<T> {
-    #[serde(default = "Vec::new")]
-    value: Vec<T>,
-    #[serde(rename = "odata.nextLink")]
-    next_link: Option<String>,
+/// One page of a list of the Batch API.
+struct ListPage {
+    elements: Vec<Value>,
+    /// The path of the next page.
+    next: Option<String>,
+}
+
+impl ListPage {
+    fn parse(path: &str, body: &[u8]) -> anyhow::Result<ListPage> {
+        let mut page = parse_json(body)?;
+        let next = page["odata.nextLink"].as_str().map(path_and_query).transpose()?;
+        let elements = match page.as_object_mut().map(|page| page.remove("value")) {
+            Some(Some(Value::Array(elements))) => elements,
+            Some(None) => Vec::new(),
+            _ => bail!("could not read the response from {path}: it is not a list"),
+        };
+        Ok(ListPage { elements, next })
+    }
 }
 
 impl Client {
@@ -297,49 +312,52 @@ impl Client {
     }
 
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
-        Ok(serde_json::from_slice(&self.get_bytes(path).await?)?)
+        parse_json(&self.get_bytes(path).await?)
     }
 
     /// Fetches a typed answer.
-    pub async fn fetch<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        T::deserialize(self.get(path).await?)
-            .with_context(|| format!("could not read the response from {path}"))
+    pub async fn fetch<T: BatchAnswer>(&self, path: &str) -> anyhow::Result<T> {
+        T::from_json(self.get(path).await?).map_err(|error| unreadable(path, error))
     }
 
     /// Like [`Client::get`], for commands that follow a job: waits for a cluster that restarts or
     /// has lost its majority.
-    pub async fn get_patiently(&self, path: &str) -> anyhow::Result<Value> {
-        let policy = RetryPolicy::LONG_OUTAGE;
-        let mut retries = policy.start();
-        let mut is_reported = false;
-        loop {
-            let error = match self.get_bytes(path).await {
-                Ok(bytes) => {
-                    if is_reported {
-                        note!("the cluster is reachable again");
+    pub fn get_patiently<'a>(&'a self, path: &'a str) -> BoxFuture<'a, anyhow::Result<Value>> {
+        Box::pin(async move {
+            let policy = RetryPolicy::LONG_OUTAGE;
+            let mut retries = policy.start();
+            let mut is_reported = false;
+            loop {
+                let error = match self.get_bytes(path).await {
+                    Ok(bytes) => {
+                        if is_reported {
+                            note!("the cluster is reachable again");
+                        }
+                        return parse_json(&bytes);
                     }
-                    return Ok(serde_json::from_slice(&bytes)?);
+                    Err(error) => error,
+                };
+
+                let is_long = retries.elapsed() >= OUTAGE_REPORT_DELAY;
+                if !is_transient(&error) || (is_long && !self.coordinators.has_ever_answered()) {
+                    return Err(error);
                 }
-                Err(error) => error,
-            };
 
-            let is_long = retries.elapsed() >= OUTAGE_REPORT_DELAY;
-            if !is_transient(&error) || (is_long && !self.coordinators.has_ever_answered()) {
-                return Err(error);
+                if is_long && !is_reported {
+                    note!(
+                        "{error}\nlote: trying again for {} minutes",
+                        policy.timeout.as_secs() / 60
+                    );
+                    is_reported = true;
+                }
+                retries.pause_after(error).await?;
             }
-
-            if is_long && !is_reported {
-                note!("{error}\nlote: trying again for {} minutes", policy.timeout.as_secs() / 60);
-                is_reported = true;
-            }
-            retries.pause_after(error).await?;
-        }
+        })
     }
 
     /// Like [`Client::get_patiently`], for a typed answer.
-    pub async fn fetch_patiently<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        T::deserialize(self.get_patiently(path).await?)
-            .with_context(|| format!("could not read the response from {path}"))
+    pub async fn fetch_patiently<T: BatchAnswer>(&self, path: &str) -> anyhow::Result<T> {
+        T::from_json(self.get_patiently(path).await?).map_err(|error| unreadable(path, error))
     }
 
     pub async fn list(&self, path: &str, limit: usize) -> anyhow::Result<Vec<Value>> {
@@ -347,7 +365,7 @@ impl Client {
     }
 
     /// Fetches up to `limit` elements of a list, page by page.
-    pub async fn fetch_list<T: DeserializeOwned>(
+    pub async fn fetch_list<T: BatchAnswer>(
         &self,
         path: &str,
         limit: usize,
@@ -355,9 +373,11 @@ impl Client {
         let mut all = Vec::new();
         let mut next = Some(path.to_owned());
         while let Some(path) = next.filter(|_| all.len() < limit) {
-            let page: ListPage<T> = self.fetch(&path).await?;
-            all.extend(page.value);
-            next = page.next_link.as_deref().map(path_and_query).transpose()?;
+            let page = ListPage::parse(&path, &self.get_bytes(&path).await?)?;
+            for element in page.elements {
+                all.push(T::from_json(element).map_err(|error| unreadable(&path, error))?);
+            }
+            next = page.next;
         }
 
         all.truncate(limit);
@@ -441,7 +461,7 @@ impl Client {
 
     /// Like [`Client::post`], for a request that creates the resource `id`. Errors name that id.
     pub async fn create(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
-        let body = Some(serde_json::to_vec(body)?);
+        let body = Some(encode_json(body));
         let response = self.batch_request(Method::POST, path, body, ResendPolicy::Never).await;
         response.map_err(|error| name_new_resource(error, id))
     }
@@ -449,23 +469,17 @@ impl Client {
     /// Like [`Client::post`], for an idempotent request: a duplicate changes nothing, however late
     /// it arrives.
     pub async fn post_repeatable(&self, path: &str, body: &Value) -> anyhow::Result<Vec<u8>> {
-        self.batch_request(Method::POST, path, Some(serde_json::to_vec(body)?), ResendPolicy::Safe)
-            .await
+        self.batch_request(Method::POST, path, Some(encode_json(body)), ResendPolicy::Safe).await
     }
 
     pub async fn patch(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.batch_request(
-            Method::PATCH,
-            path,
-            Some(serde_json::to_vec(body)?),
-            ResendPolicy::Never,
-        )
-        .await
-        .map(drop)
+        self.batch_request(Method::PATCH, path, Some(encode_json(body)), ResendPolicy::Never)
+            .await
+            .map(drop)
     }
 
     pub async fn put(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.batch_request(Method::PUT, path, Some(serde_json::to_vec(body)?), ResendPolicy::Never)
+        self.batch_request(Method::PUT, path, Some(encode_json(body)), ResendPolicy::Never)
             .await
             .map(drop)
     }
@@ -476,60 +490,66 @@ impl Client {
 
     /// Makes a signed Batch call. `path` starts with `/` and may have a query. This function
     /// encodes the query, but the caller must write a `&` in a value as `%26`.
-    async fn batch_request(
-        &self,
+    fn batch_request<'a>(
+        &'a self,
         method: Method,
-        path: &str,
+        path: &'a str,
         body: Option<Vec<u8>>,
         resend: ResendPolicy,
-    ) -> anyhow::Result<Vec<u8>> {
-        let method = &method;
-        let body = &body;
-        let call = |endpoints: CoordinatorUrls| async move {
-            let exchange = async {
-                let response = send(
-                    &endpoints,
-                    self.signed_request(&endpoints, method, path, body.clone(), None),
-                )
-                .await?;
-                Ok(check_status(method.clone(), path, response).await?.bytes().await?.to_vec())
+    ) -> BoxFuture<'a, anyhow::Result<Vec<u8>>> {
+        Box::pin(async move {
+            let method = &method;
+            let body = &body;
+            let call = |endpoints: CoordinatorUrls| async move {
+                let exchange = async {
+                    let response = send(
+                        &endpoints,
+                        self.signed_request(&endpoints, method, path, body.clone(), None),
+                    )
+                    .await?;
+                    Ok(check_status(method.clone(), path, response).await?.bytes().await?.to_vec())
+                };
+                with_response_timeout(&endpoints, exchange).await
             };
-            with_response_timeout(&endpoints, exchange).await
-        };
-        self.with_token_renewal(|| self.coordinators.call(resend, call)).await
+            self.with_token_renewal(|| self.coordinators.call(resend, call)).await
+        })
     }
 
     /// Begins to read a file, or a part of it.
-    async fn open_download(
-        &self,
-        path: &str,
+    fn open_download<'a>(
+        &'a self,
+        path: &'a str,
         range: Option<String>,
-    ) -> anyhow::Result<StreamingResponse> {
-        let range = &range;
-        let call = |coordinator: CoordinatorUrls| async move {
-            let response = send(
-                &coordinator,
-                self.signed_request(&coordinator, &Method::GET, path, None, range.clone()),
-            )
-            .await?;
-            Ok(StreamingResponse {
-                response: check_status(Method::GET, path, response).await?,
-                coordinator,
-            })
-        };
-        self.with_token_renewal(|| self.coordinators.call(ResendPolicy::Safe, call)).await
+    ) -> BoxFuture<'a, anyhow::Result<StreamingResponse>> {
+        Box::pin(async move {
+            let range = &range;
+            let call = |coordinator: CoordinatorUrls| async move {
+                let response = send(
+                    &coordinator,
+                    self.signed_request(&coordinator, &Method::GET, path, None, range.clone()),
+                )
+                .await?;
+                Ok(StreamingResponse {
+                    response: check_status(Method::GET, path, response).await?,
+                    coordinator,
+                })
+            };
+            self.with_token_renewal(|| self.coordinators.call(ResendPolicy::Safe, call)).await
+        })
     }
 
     /// Reads the next piece of a response body. `resend` says whether the caller can get the rest
     /// from another coordinator.
-    async fn next_chunk(
-        &self,
-        streaming: &mut StreamingResponse,
+    fn next_chunk<'a>(
+        &'a self,
+        streaming: &'a mut StreamingResponse,
         resend: ResendPolicy,
-    ) -> anyhow::Result<Option<Bytes>> {
-        let StreamingResponse { coordinator, response } = streaming;
-        let chunk = with_response_timeout(coordinator, async { Ok(response.chunk().await?) });
-        self.coordinators.run_monitored(coordinator, resend == ResendPolicy::Safe, chunk).await
+    ) -> BoxFuture<'a, anyhow::Result<Option<Bytes>>> {
+        Box::pin(async move {
+            let StreamingResponse { coordinator, response } = streaming;
+            let chunk = with_response_timeout(coordinator, async { Ok(response.chunk().await?) });
+            self.coordinators.run_monitored(coordinator, resend == ResendPolicy::Safe, chunk).await
+        })
     }
 
     /// Makes a call, and repeats it once with a new token if the cluster refuses a person's token.
@@ -658,6 +678,18 @@ async fn with_response_timeout<T>(
     let timed_out =
         |_| CoordinatorTimeout { endpoint: endpoints.batch.clone(), is_replaced: false };
     timeout(RESPONSE_TIMEOUT, work).await.map_err(timed_out)?
+}
+
+fn encode_json(json: &Value) -> Vec<u8> {
+    json.to_string().into_bytes()
+}
+
+fn parse_json(body: &[u8]) -> anyhow::Result<Value> {
+    Ok(serde_json::from_slice(body)?)
+}
+
+fn unreadable(path: &str, error: serde_json::Error) -> anyhow::Error {
+    anyhow::Error::new(error).context(format!("could not read the response from {path}"))
 }
 
 /// Lets a refusal name the resource that the request tried to create.

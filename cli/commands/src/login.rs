@@ -1,7 +1,7 @@
 //! `lote login`, `lote logout` and `lote whoami`: the user's identity in the cluster.
 
 use anyhow::{Context, bail, ensure};
-use lote_api::access::accounts::{CallerIdentity, LoginRequest};
+use lote_api::access::accounts::LoginRequest;
 use lote_api::access::people::EndedLogins;
 use lote_api::routes;
 use lote_client::Client;
@@ -17,7 +17,6 @@ use lote_terminal::output::one_line;
 use lote_terminal::{errln, note, output};
 use lote_types::parse::duration::Seconds;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::io::{IsTerminal, Read};
@@ -217,7 +216,7 @@ pub fn whoami(arguments: &WhoamiArguments) -> anyhow::Result<ExitCode> {
     let common = &arguments.common;
     let client = client(common)?;
     let mut report = lote_client::async_runtime::block_on(client.call(routes::WHOAMI))??.json()?;
-    let caller = CallerIdentity::deserialize(&report)?;
+    let caller = routes::WHOAMI.decode(&report)?;
 
     let endpoint = client.batch_endpoint.clone();
     let (method, method_text) = match client

@@ -13,6 +13,7 @@ use crate::checksums::fingerprint_file;
 use crate::snapshot::scan::{FolderScan, ScanPurpose};
 use crate::snapshot::{ignored_inputs, upload};
 use anyhow::{Context, bail, ensure};
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::job_control::submission::Submission;
@@ -297,7 +298,15 @@ impl FileSet {
     }
 
     /// Puts the files and a copy of the blob `tree` into a container, and returns its name.
-    pub async fn send(
+    pub fn send(
+        self,
+        client: &Client,
+        tree: Option<(String, String)>,
+    ) -> LocalBoxFuture<'_, anyhow::Result<String>> {
+        Box::pin(self.fill_container(client, tree))
+    }
+
+    async fn fill_container(
         self,
         client: &Client,
         tree: Option<(String, String)>,
@@ -463,33 +472,35 @@ impl SentFile {
 
 /// Lists the files that tasks get from a container, including the files in the container's tree
 /// (packed folder).
-pub(crate) async fn list_sent_files(
-    client: &Client,
-    container: &str,
-) -> anyhow::Result<BTreeMap<String, SentFile>> {
-    let mut blobs = client
-        .blobs_from(container, "")
-        .await?
-        .with_context(|| format!("the storage container `{container}` no longer exists"))?;
-
-    let mut sent = BTreeMap::new();
-    if let Some((length, _)) = blobs.remove(TREE_FILE) {
-        let files = upload::fetch_index(client, (container, TREE_FILE), length)
+pub(crate) fn list_sent_files<'a>(
+    client: &'a Client,
+    container: &'a str,
+) -> LocalBoxFuture<'a, anyhow::Result<BTreeMap<String, SentFile>>> {
+    Box::pin(async move {
+        let mut blobs = client
+            .blobs_from(container, "")
             .await?
-            .entries
-            .into_iter()
-            .filter(|entry| !entry.is_folder());
-        sent.extend(files.filter_map(|entry| {
-            Some((String::from_utf8(entry.path).ok()?, SentFile::InTree(entry.content?)))
-        }));
-    }
+            .with_context(|| format!("the storage container `{container}` no longer exists"))?;
 
-    sent.extend(
-        blobs
-            .into_iter()
-            .filter_map(|(name, (_, fingerprint))| Some((name, SentFile::Blob(fingerprint?)))),
-    );
-    Ok(sent)
+        let mut sent = BTreeMap::new();
+        if let Some((length, _)) = blobs.remove(TREE_FILE) {
+            let files = upload::fetch_index(client, (container, TREE_FILE), length)
+                .await?
+                .entries
+                .into_iter()
+                .filter(|entry| !entry.is_folder());
+            sent.extend(files.filter_map(|entry| {
+                Some((String::from_utf8(entry.path).ok()?, SentFile::InTree(entry.content?)))
+            }));
+        }
+
+        sent.extend(
+            blobs
+                .into_iter()
+                .filter_map(|(name, (_, fingerprint))| Some((name, SentFile::Blob(fingerprint?)))),
+        );
+        Ok(sent)
+    })
 }
 
 /// Lists the files in the containers of other submissions.

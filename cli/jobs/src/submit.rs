@@ -45,6 +45,7 @@ use crate::follow;
 use anyhow::ensure;
 use clap::builder::TypedValueParser;
 pub use expansion::task_set::TasksToSubmit;
+use futures::future::LocalBoxFuture;
 use lote_api::file_storage::applications::parse_reference;
 use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::labels;
@@ -242,7 +243,14 @@ pub struct SubmitArguments {
 }
 
 /// `stored` submits the job if it has `lote:` paths or local inputs.
-pub async fn submit(
+pub fn submit(
+    arguments: SubmitArguments,
+    stored: &dyn Submitter,
+) -> LocalBoxFuture<'_, anyhow::Result<ExitCode>> {
+    Box::pin(submit_and_report(arguments, stored))
+}
+
+async fn submit_and_report(
     mut arguments: SubmitArguments,
     stored: &dyn Submitter,
 ) -> anyhow::Result<ExitCode> {

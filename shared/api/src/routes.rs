@@ -7,24 +7,46 @@
 //! ```text
 //! client.ask(routes::SIGNAL_TASK.at([job, task]).body(&signal)?).await?.is_sent
 //! ```
-//! The types exist only for the compiler. The work is done on an [`EncodedRequest`], so it is
-//! compiled once for all routes.
+//! A generic function is compiled again in every crate that calls it. So requests are sent as an
+//! [`EncodedRequest`], which has no types, and each route points to two plain functions of this
+//! crate, which encode its body and decode its answer.
 
 mod table;
 
 pub use table::*;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::fmt::Display;
 use std::marker::PhantomData;
 
 /// A route whose request has the body `B`, whose answer is `A`, and whose path has `N` parameters.
 /// `B` is `()` if there is no body.
-pub struct Route<B, A, const N: usize> {
+pub struct Route<B: RouteBody, A, const N: usize> {
     pub declaration: RouteDeclaration,
-    types: PhantomData<fn(B) -> A>,
+    encoder: Encoder<B::Content>,
+    decoder: Decoder<A>,
+}
+
+/// Writes a request's body as JSON.
+pub type Encoder<T> = fn(&T) -> serde_json::Result<String>;
+
+/// Reads an answer from its JSON.
+pub type Decoder<A> = fn(&Value) -> serde_json::Result<A>;
+
+/// The type of a route's body.
+pub trait RouteBody {
+    /// What the caller gives as the body.
+    type Content;
+}
+
+impl<B: Serialize> RouteBody for B {
+    type Content = B;
+}
+
+impl<B> RouteBody for Vouchable<B> {
+    type Content = B;
 }
 
 /// A route without its types.
@@ -57,13 +79,15 @@ pub enum Repetition {
 pub struct Vouchable<B>(PhantomData<B>);
 
 /// Marks an answer that is not JSON, but a file or a WebSocket.
+#[derive(Deserialize)]
 pub enum ByteStream {}
 
 /// A request to a route. It can be sent once `B`, the body that it still lacks, is `()`.
 #[must_use]
-pub struct RouteRequest<B, A> {
+pub struct RouteRequest<B: RouteBody, A> {
     encoded: EncodedRequest,
-    types: PhantomData<fn(B) -> A>,
+    encoder: Encoder<B::Content>,
+    decoder: Decoder<A>,
 }
 
 /// A request without its types.
@@ -79,14 +103,16 @@ pub struct EncodedRequest {
     pub new_id: String,
 }
 
-impl<B, A, const N: usize> Route<B, A, N> {
-    const fn new(method: RouteMethod, path: &'static str, repetition: Repetition) -> Self {
-        Route { declaration: RouteDeclaration { method, path, repetition }, types: PhantomData }
-    }
-
+impl<B: RouteBody, A, const N: usize> Route<B, A, N> {
     /// Begins a request. The path's parameters are given in order, and are not encoded yet.
     pub fn at(self, parameters: [&str; N]) -> RouteRequest<B, A> {
-        RouteRequest::new(self.declaration.request(&parameters))
+        let encoded = self.declaration.request(&parameters);
+        RouteRequest { encoded, encoder: self.encoder, decoder: self.decoder }
+    }
+
+    /// Reads an answer that is at hand as JSON.
+    pub fn decode(self, json: &Value) -> serde_json::Result<A> {
+        (self.decoder)(json)
     }
 
     /// The path for parameters that are already encoded.
@@ -95,16 +121,15 @@ impl<B, A, const N: usize> Route<B, A, N> {
     }
 }
 
-impl<B, A> Route<B, A, 0> {
+impl<B: RouteBody, A> Route<B, A, 0> {
     /// Begins a request to a route without parameters.
     pub fn request(self) -> RouteRequest<B, A> {
         self.at([])
     }
+}
 
-    pub fn body(self, body: &B) -> serde_json::Result<RouteRequest<(), A>>
-    where
-        B: Serialize,
-    {
+impl<B: Serialize, A> Route<B, A, 0> {
+    pub fn body(self, body: &B) -> serde_json::Result<RouteRequest<(), A>> {
         self.request().body(body)
     }
 }
@@ -115,11 +140,7 @@ impl<A> From<Route<(), A, 0>> for RouteRequest<(), A> {
     }
 }
 
-impl<B, A> RouteRequest<B, A> {
-    fn new(encoded: EncodedRequest) -> Self {
-        RouteRequest { encoded, types: PhantomData }
-    }
-
+impl<B: RouteBody, A> RouteRequest<B, A> {
     /// Adds a parameter to the query.
     pub fn query(mut self, name: &str, value: &dyn Display) -> Self {
         self.encoded.add_parameter(name, value);
@@ -154,21 +175,30 @@ impl<B, A> RouteRequest<B, A> {
         self
     }
 
-    pub fn body(self, body: &B) -> serde_json::Result<RouteRequest<(), A>>
-    where
-        B: Serialize,
-    {
-        Ok(self.encoded_body(encode_json(&serde_json::to_value(body)?)))
+    /// Writes a body as JSON, for a caller that has to wrap it in a voucher or check its size.
+    pub fn encode(&self, body: &B::Content) -> serde_json::Result<String> {
+        (self.encoder)(body)
     }
 
-    /// For a body that has a voucher, or is too large to be held as a [`Value`].
-    pub fn encoded_body(mut self, json: Vec<u8>) -> RouteRequest<(), A> {
-        self.encoded.body = Some(json);
-        RouteRequest::new(self.encoded)
+    /// Adds a body that is JSON already.
+    pub fn encoded_body(mut self, json: String) -> RouteRequest<(), A> {
+        self.encoded.body = Some(json.into_bytes());
+        RouteRequest { encoded: self.encoded, encoder: encode_no_body, decoder: self.decoder }
+    }
+
+    pub fn decoder(&self) -> Decoder<A> {
+        self.decoder
     }
 
     pub fn into_encoded(self) -> EncodedRequest {
         self.encoded
+    }
+}
+
+impl<B: Serialize, A> RouteRequest<B, A> {
+    pub fn body(self, body: &B) -> serde_json::Result<RouteRequest<(), A>> {
+        let json = self.encode(body)?;
+        Ok(self.encoded_body(json))
     }
 }
 
@@ -180,17 +210,17 @@ impl RouteRequest<(), ByteStream> {
 }
 
 // Deriving these would require the same of `B` and `A`.
-impl<B, A, const N: usize> Copy for Route<B, A, N> {}
+impl<B: RouteBody, A, const N: usize> Copy for Route<B, A, N> {}
 
-impl<B, A, const N: usize> Clone for Route<B, A, N> {
+impl<B: RouteBody, A, const N: usize> Clone for Route<B, A, N> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<B, A> Clone for RouteRequest<B, A> {
+impl<B: RouteBody, A> Clone for RouteRequest<B, A> {
     fn clone(&self) -> Self {
-        RouteRequest::new(self.encoded.clone())
+        RouteRequest { encoded: self.encoded.clone(), encoder: self.encoder, decoder: self.decoder }
     }
 }
 
@@ -227,8 +257,8 @@ impl EncodedRequest {
     }
 }
 
-fn encode_json(json: &Value) -> Vec<u8> {
-    json.to_string().into_bytes()
+fn encode_no_body(body: &()) -> serde_json::Result<String> {
+    serde_json::to_string(body)
 }
 
 /// Percent-encodes a name as one path segment.

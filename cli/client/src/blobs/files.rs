@@ -13,6 +13,7 @@ use anyhow::{Context, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, future, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_terminal::note;
@@ -66,34 +67,36 @@ impl<'a> FileTransfers<'a> {
     }
 
     /// Like [`FileTransfers::upload`]. The blob records `mode` as its permission bits.
-    pub async fn upload_with_mode(
-        &self,
-        name: &str,
-        path: &Path,
+    pub fn upload_with_mode<'b>(
+        &'b self,
+        name: &'b str,
+        path: &'b Path,
         length: u64,
         mode: Option<u32>,
-    ) -> anyhow::Result<u64> {
-        if length <= SINGLE_UPLOAD_BYTES_MAX {
-            let _share = self.reserve(length).await?;
-            return self.upload_whole(name, path, None, mode).await;
-        }
-        ensure!(
-            length <= UPLOAD_BYTES_MAX,
-            "it has {}, but a stored file can have at most {}; split it into smaller files",
-            format::size(length),
-            format::size(UPLOAD_BYTES_MAX)
-        );
-
-        let mut retries = RetryPolicy::CONFLICT.start();
-        loop {
-            match self.upload_in_blocks(name, path, mode).await {
-                // Another upload to this name has finished first, which drops the staged blocks.
-                Err(error) if error_code(&error) == "InvalidBlockList" => {
-                    retries.pause_after(error).await?
-                }
-                result => return result,
+    ) -> LocalBoxFuture<'b, anyhow::Result<u64>> {
+        Box::pin(async move {
+            if length <= SINGLE_UPLOAD_BYTES_MAX {
+                let _share = self.reserve(length).await?;
+                return self.upload_whole(name, path, None, mode).await;
             }
-        }
+            ensure!(
+                length <= UPLOAD_BYTES_MAX,
+                "it has {}, but a stored file can have at most {}; split it into smaller files",
+                format::size(length),
+                format::size(UPLOAD_BYTES_MAX)
+            );
+
+            let mut retries = RetryPolicy::CONFLICT.start();
+            loop {
+                match self.upload_in_blocks(name, path, mode).await {
+                    // Another upload to this name finished first, which drops the staged blocks.
+                    Err(error) if error_code(&error) == "InvalidBlockList" => {
+                        retries.pause_after(error).await?
+                    }
+                    result => return result,
+                }
+            }
+        })
     }
 
     /// Uploads a file, or its first `length` bytes, in one request.
@@ -184,46 +187,54 @@ impl<'a> FileTransfers<'a> {
     /// Appends to `file` what it lacks of a blob of about this length, and returns the fingerprint
     /// of the whole file. The file must be readable and positioned at its start, and must have no
     /// other writer.
-    pub async fn download(
-        &self,
-        name: &str,
+    pub fn download<'b>(
+        &'b self,
+        name: &'b str,
         mut file: File,
         length: u64,
-    ) -> anyhow::Result<BlobFingerprint> {
-        let _share = self.reserve(length).await?;
+    ) -> LocalBoxFuture<'b, anyhow::Result<BlobFingerprint>> {
+        Box::pin(async move {
+            let _share = self.reserve(length).await?;
 
-        let mut received = file.metadata()?.len();
-        let mut hasher = Md5Hasher::default();
-        if received > 0 {
-            let hash_start = move || io::copy(&mut file, &mut hasher).map(|_| (file, hasher));
-            (file, hasher) = spawn_blocking(hash_start).await??;
-            self.bar.inc(received);
-        }
+            let mut received = file.metadata()?.len();
+            let mut hasher = Md5Hasher::default();
+            if received > 0 {
+                let hash_start = move || io::copy(&mut file, &mut hasher).map(|_| (file, hasher));
+                (file, hasher) = spawn_blocking(hash_start).await??;
+                self.bar.inc(received);
+            }
 
-        let md5 = Md5Thread::start(hasher);
-        let mut reader = BlobReader::new(self.client, self.container, name, received..u64::MAX);
-        while let Some(piece) = reader.next_piece().await? {
-            file.write_all(&piece)?;
-            received += piece.len() as u64;
-            self.bar.inc(piece.len() as u64);
-            md5.update(piece).await?;
-        }
-        Ok(BlobFingerprint { length: received, md5: md5.finish().await? })
+            let md5 = Md5Thread::start(hasher);
+            let mut reader = BlobReader::new(self.client, self.container, name, received..u64::MAX);
+            while let Some(piece) = reader.next_piece().await? {
+                file.write_all(&piece)?;
+                received += piece.len() as u64;
+                self.bar.inc(piece.len() as u64);
+                md5.update(piece).await?;
+            }
+            Ok(BlobFingerprint { length: received, md5: md5.finish().await? })
+        })
     }
 }
 
 impl Client {
     /// Reads a whole blob to find its fingerprint. The MD5 in a listing is only a property, which
     /// an SDK may have carried over from other content.
-    pub async fn hash_blob(&self, container: &str, name: &str) -> anyhow::Result<BlobFingerprint> {
-        let md5 = Md5Thread::start(Md5Hasher::default());
-        let mut reader = BlobReader::new(self, container, name, 0..u64::MAX);
-        let mut length = 0;
-        while let Some(piece) = reader.next_piece().await? {
-            length += piece.len() as u64;
-            md5.update(piece).await?;
-        }
-        Ok(BlobFingerprint { length, md5: md5.finish().await? })
+    pub fn hash_blob<'a>(
+        &'a self,
+        container: &'a str,
+        name: &'a str,
+    ) -> LocalBoxFuture<'a, anyhow::Result<BlobFingerprint>> {
+        Box::pin(async move {
+            let md5 = Md5Thread::start(Md5Hasher::default());
+            let mut reader = BlobReader::new(self, container, name, 0..u64::MAX);
+            let mut length = 0;
+            while let Some(piece) = reader.next_piece().await? {
+                length += piece.len() as u64;
+                md5.update(piece).await?;
+            }
+            Ok(BlobFingerprint { length, md5: md5.finish().await? })
+        })
     }
 
     /// Uploads a file and shows a progress bar.

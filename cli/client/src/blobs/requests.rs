@@ -13,6 +13,7 @@ use crate::{
     unanswered_kind,
 };
 use anyhow::Context;
+use futures::future::BoxFuture;
 use lote_shared::sign_in::CoordinatorUrls;
 use reqwest::Method;
 use std::collections::BTreeMap;
@@ -47,21 +48,23 @@ impl<'a> BlobRequest<'a> {
 
 impl Client {
     /// Fetches a whole response, such as a page of a listing.
-    pub(super) async fn read_whole(
-        &self,
-        path: &str,
-        query: &[(&str, &str)],
-    ) -> anyhow::Result<Vec<u8>> {
-        let request = &BlobRequest::new(Method::GET, path, query);
-        self.repeat(|| async move {
-            let mut response = self.send_blob(request, ResendPolicy::Safe).await?;
-            let mut bytes = Vec::new();
-            while let Some(piece) = self.next_chunk(&mut response, ResendPolicy::Safe).await? {
-                bytes.extend_from_slice(&piece);
-            }
-            Ok(bytes)
+    pub(super) fn read_whole<'a>(
+        &'a self,
+        path: &'a str,
+        query: &'a [(&'a str, &'a str)],
+    ) -> BoxFuture<'a, anyhow::Result<Vec<u8>>> {
+        Box::pin(async move {
+            let request = &BlobRequest::new(Method::GET, path, query);
+            self.repeat(|| async move {
+                let mut response = self.send_blob(request, ResendPolicy::Safe).await?;
+                let mut bytes = Vec::new();
+                while let Some(piece) = self.next_chunk(&mut response, ResendPolicy::Safe).await? {
+                    bytes.extend_from_slice(&piece);
+                }
+                Ok(bytes)
+            })
+            .await
         })
-        .await
     }
 
     /// The ETag of a blob; `None` if there is no such blob.
@@ -75,33 +78,35 @@ impl Client {
 
     /// Creates or replaces a blob. `etag` is the version that the caller expects to replace; a
     /// wrong guess costs only time.
-    pub(super) async fn write_blob(
-        &self,
-        request: BlobRequest<'_>,
+    pub(super) fn write_blob<'a>(
+        &'a self,
+        request: BlobRequest<'a>,
         mut etag: Option<String>,
-    ) -> anyhow::Result<StreamingResponse> {
-        for _ in 0..CONDITIONAL_WRITES_MAX {
-            let condition = etag.as_deref().map_or(IF_NEW, |etag| (IF_MATCH_HEADER, etag));
-            let headers = [request.headers, &[condition]].concat();
-            let conditional = BlobRequest { headers: &headers, ..request.clone() };
+    ) -> BoxFuture<'a, anyhow::Result<StreamingResponse>> {
+        Box::pin(async move {
+            for _ in 0..CONDITIONAL_WRITES_MAX {
+                let condition = etag.as_deref().map_or(IF_NEW, |etag| (IF_MATCH_HEADER, etag));
+                let headers = [request.headers, &[condition]].concat();
+                let conditional = BlobRequest { headers: &headers, ..request.clone() };
 
-            match self.send_repeatable(&conditional).await {
-                Err(error) if OTHER_VERSION_CODES.contains(&error_code(&error)) => {}
-                result => return result,
+                match self.send_repeatable(&conditional).await {
+                    Err(error) if OTHER_VERSION_CODES.contains(&error_code(&error)) => {}
+                    result => return result,
+                }
+                etag = self.fetch_etag(request.path).await?;
             }
-            etag = self.fetch_etag(request.path).await?;
-        }
 
-        // Other writers keep winning. A request that is sent only once needs no condition.
-        self.send_blob(&request, ResendPolicy::Never).await
+            // Other writers keep winning. A request that is sent only once needs no condition.
+            self.send_blob(&request, ResendPolicy::Never).await
+        })
     }
 
     /// Sends a request whose duplicate does no harm.
-    pub(super) async fn send_repeatable(
-        &self,
-        request: &BlobRequest<'_>,
-    ) -> anyhow::Result<StreamingResponse> {
-        self.repeat(|| self.send_blob(request, ResendPolicy::Safe)).await
+    pub(super) fn send_repeatable<'a>(
+        &'a self,
+        request: &'a BlobRequest<'a>,
+    ) -> BoxFuture<'a, anyhow::Result<StreamingResponse>> {
+        Box::pin(self.repeat(move || self.send_blob(request, ResendPolicy::Safe)))
     }
 
     async fn repeat<T, F>(&self, request: impl Fn() -> F) -> anyhow::Result<T>
@@ -131,17 +136,19 @@ impl Client {
         retries.get_or_insert_with(|| RetryPolicy::TRANSFER.start()).pause_after(error).await
     }
 
-    pub(super) async fn send_blob(
-        &self,
-        request: &BlobRequest<'_>,
+    pub(super) fn send_blob<'a>(
+        &'a self,
+        request: &'a BlobRequest<'a>,
         resend: ResendPolicy,
-    ) -> anyhow::Result<StreamingResponse> {
-        // Blob Storage knows no selection, so the request would reach the operator's own files.
-        anyhow::ensure!(
-            selected_account::name().is_none(),
-            "--account gives no access to the account's storage; use the account's own key"
-        );
-        self.coordinators.call(resend, |endpoints| self.send_blob_to(endpoints, request)).await
+    ) -> BoxFuture<'a, anyhow::Result<StreamingResponse>> {
+        Box::pin(async move {
+            // Blob Storage knows no selection, so the request would reach the operator's own files.
+            anyhow::ensure!(
+                selected_account::name().is_none(),
+                "--account gives no access to the account's storage; use the account's own key"
+            );
+            self.coordinators.call(resend, |endpoints| self.send_blob_to(endpoints, request)).await
+        })
     }
 
     async fn send_blob_to(

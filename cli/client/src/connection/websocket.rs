@@ -7,6 +7,7 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
 use lote_api::task_details::websocket_fragments::Fragments;
@@ -43,11 +44,16 @@ pub enum WebSocketMessage {
 }
 
 impl Client {
-    pub async fn socket(&self, path: &str) -> anyhow::Result<(WebSocketSender, WebSocketReceiver)> {
-        let call = |endpoints: CoordinatorUrls| async move {
-            with_response_timeout(&endpoints, self.open_socket(&endpoints, path)).await
-        };
-        self.with_token_renewal(|| self.coordinators.call(ResendPolicy::Safe, call)).await
+    pub fn socket<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, anyhow::Result<(WebSocketSender, WebSocketReceiver)>> {
+        Box::pin(async move {
+            let call = |endpoints: CoordinatorUrls| async move {
+                with_response_timeout(&endpoints, self.open_socket(&endpoints, path)).await
+            };
+            self.with_token_renewal(|| self.coordinators.call(ResendPolicy::Safe, call)).await
+        })
     }
 
     async fn open_socket(

@@ -5,6 +5,7 @@ use crate::identity::sign_in::PassSource;
 use crate::local_cluster::local_worker;
 use crate::{Client, error_status, find_members, is_transient};
 use anyhow::{Context, bail, ensure};
+use futures::future::BoxFuture;
 use lote_api::cluster::status::HostStatusReport;
 use lote_api::routes::{RouteRequest, Vouchable};
 use lote_api::states::MemberState;
@@ -133,11 +134,14 @@ impl VouchedSubmitter {
 
     /// Wraps the request with a voucher: the local worker's confirmation that this person makes the
     /// request.
-    pub async fn vouched(&self, request: String) -> anyhow::Result<Value> {
-        let voucher =
-            tokio::time::timeout(RESPONSE_TIMEOUT, self.request_voucher(request.as_bytes())).await;
-        let voucher = voucher.context("the worker of this machine is not responding")??;
-        Ok(json!({ "request": request, "voucher": voucher }))
+    pub fn vouched(&self, request: String) -> BoxFuture<'_, anyhow::Result<Value>> {
+        Box::pin(async move {
+            let voucher =
+                tokio::time::timeout(RESPONSE_TIMEOUT, self.request_voucher(request.as_bytes()))
+                    .await;
+            let voucher = voucher.context("the worker of this machine is not responding")??;
+            Ok(json!({ "request": request, "voucher": voucher }))
+        })
     }
 
     async fn request_voucher(&self, request: &[u8]) -> anyhow::Result<Voucher> {
@@ -184,25 +188,17 @@ fn check_task_user(host: &HostStatusReport, own_uid: u32) -> Result<(), String> 
     }
 }
 
-/// Builds the body of a request. With `person`, adds a local worker's proof of that person's
-/// identity.
-pub(crate) async fn vouched_body(
-    person: Option<&VouchedSubmitter>,
-    request: &impl serde::Serialize,
-) -> anyhow::Result<serde_json::Value> {
-    match person {
-        Some(person) => person.vouched(serde_json::to_string(request)?).await,
-        None => Ok(serde_json::to_value(request)?),
-    }
-}
-
-/// Gives a request its body, as [`vouched_body`] builds it.
-pub async fn vouched_request<B: serde::Serialize, A>(
+/// Gives a request its body. With `person`, adds a local worker's proof of that person's identity.
+pub async fn vouched_request<B, A>(
     request: RouteRequest<Vouchable<B>, A>,
     person: Option<&VouchedSubmitter>,
     body: &B,
 ) -> anyhow::Result<RouteRequest<(), A>> {
-    Ok(request.encoded_body(vouched_body(person, body).await?.to_string().into_bytes()))
+    let mut json = request.encode(body)?;
+    if let Some(person) = person {
+        json = person.vouched(json).await?.to_string();
+    }
+    Ok(request.encoded_body(json))
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@ use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, TableColumn};
 use lote_types::parse::duration::Seconds;
-use serde::Deserialize;
 use std::process::ExitCode;
 
 const SECONDS_PER_HOUR: u64 = 3_600;
@@ -69,7 +68,8 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
 
                 let response = client(&common)?.call(routes::SET_FAIR_SHARE.body(&change)?).await?;
                 let rules = response.json()?;
-                let FairShare { half_life_hours, gpu_cores, .. } = FairShare::deserialize(&rules)?;
+                let FairShare { half_life_hours, gpu_cores, .. } =
+                    routes::FAIR_SHARE.decode(&rules)?;
 
                 let text = format!(
                     "the weight of past usage is halved every {half_life_hours} hours, and one \

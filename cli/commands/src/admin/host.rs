@@ -12,7 +12,6 @@ use lote_terminal::errln;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
 use lote_types::format;
 use lote_types::model::{MemberName, MemberRole, REBOOT_TIMEOUT_MS};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -26,8 +25,9 @@ pub async fn show(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
     );
 
     let response = fetch_details(&client(common)?, host.name).await?;
-    let details =
-        HostDetails::deserialize(&response).context("could not read the coordinator's answer")?;
+    let details = routes::SHOW_MACHINE
+        .decode(&response)
+        .context("could not read the coordinator's answer")?;
 
     let mut sections = vec![render_properties(&details)];
     if !details.jobs.is_empty() {
@@ -184,7 +184,7 @@ async fn wait_for_reboot(client: &Client, peer: &str) -> anyhow::Result<HostDeta
         let details = match fetch_details(client, peer).await {
             // The coordinator may run on the machine that reboots.
             Err(error) if is_transient(&error) && is_in_time => continue,
-            response => HostDetails::deserialize(response?)?,
+            response => routes::SHOW_MACHINE.decode(&response?)?,
         };
         last_answered = clock::monotonic();
 

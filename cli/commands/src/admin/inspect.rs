@@ -16,6 +16,7 @@ use lote_api::task_details::resource_usage::{
 };
 use lote_api::task_details::task_table::TaskStatus;
 use lote_api::wording;
+use lote_client::batch_types::BatchTask;
 use lote_client::common_options::{
     ClientOptions, choose_wording, plain_sentence, stdout_is_terminal,
 };
@@ -27,7 +28,6 @@ use lote_terminal::{errln, note, outln, say};
 use lote_types::format::{duration, size};
 use lote_types::model::{EndCause, JobLabel, JobState};
 use lote_types::spec::stored_job::STORAGE_PREFIX;
-use serde::Deserialize;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -107,12 +107,12 @@ async fn show(arguments: InspectArguments) -> anyhow::Result<()> {
         }
         InspectSubject::Pool { pool } => {
             let response = inspect(&client, routes::INSPECT_POOL.at([pool])).await?;
-            print_result(output, &response, &render_pool(&PoolDetails::deserialize(&response)?))
+            print_result(output, &response, &render_pool(&routes::INSPECT_POOL.decode(&response)?))
         }
         InspectSubject::Node { pool, node } => {
             let node = super::node::resolve_node_id(&client, pool, node).await?;
             let response = inspect(&client, routes::INSPECT_NODE.at([pool, &node])).await?;
-            let details = NodeDetails::deserialize(&response)?;
+            let details = routes::INSPECT_NODE.decode(&response)?;
             for job in details.holds.iter().filter_map(|held| held.job.as_ref()) {
                 labels::look_up(&client, job).await;
             }
@@ -153,7 +153,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         return lote_client::common_options::print_json_value(&response);
     }
 
-    let mut job = JobDetails::deserialize(&response)?;
+    let mut job = routes::INSPECT_JOB.decode(&response)?;
     let active_in_run = add_retries(client, id, &mut job).await?;
     let own_counts = progress::of_last_submission(job.counts, files.own_tasks);
     job.counts.succeeded = job.counts.succeeded.min(own_counts.succeeded);
@@ -178,7 +178,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     }
     outln!("{}", plain(&lines.join("\n")));
 
-    let usage = JobUse::deserialize(&usage).ok();
+    let usage = routes::JOB_USAGE.decode(&usage).ok();
     let transfer_note = usage.as_ref().and_then(JobUse::transfer_note);
     for line in render_job_notes(&job, usage) {
         say!("{line}");
@@ -232,14 +232,6 @@ fn render_failure_table(job: &JobDetails, rows: &[FailureSummary]) -> Option<Str
     (!rows.is_empty() && !is_in_overview).then(|| failures::render_table(&rows))
 }
 
-/// The properties of a task that only the Batch API has.
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct BatchTaskProperties {
-    command_line: Option<String>,
-    display_name: Option<String>,
-}
-
 async fn print_task(
     client: &Client,
     job: &str,
@@ -252,12 +244,12 @@ async fn print_task(
         latest_runs::find_latest_run(client, job, task).await.unwrap_or_else(|_| job.to_owned());
     let mut response = inspect(client, routes::INSPECT_TASK.at([&run, task])).await?;
     let path = format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(task));
-    let command: BatchTaskProperties =
+    let command: BatchTask =
         client.fetch(&format!("{path}?$select=commandLine,displayName")).await?;
     let usage = fetch_usage(client, routes::TASK_USAGE.at([&run, task])).await;
 
-    let machines = Vec::<MachineUse>::deserialize(&usage).unwrap_or_default();
-    let task_details = TaskDetails::deserialize(&response)?;
+    let machines = routes::TASK_USAGE.decode(&usage).unwrap_or_default();
+    let task_details = routes::INSPECT_TASK.decode(&response)?;
     labels::look_up(client, &run).await;
     if let Some(reason) = &task_details.waits_because {
         labels::look_up_mentioned(client, reason).await;
@@ -462,11 +454,7 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
     lines
 }
 
-fn render_task(
-    task: TaskDetails,
-    command: &BatchTaskProperties,
-    machines: &[MachineUse],
-) -> String {
+fn render_task(task: TaskDetails, command: &BatchTask, machines: &[MachineUse]) -> String {
     let mut lines = align_pairs(&[
         ("task", one_line(&task.task)),
         ("job", one_line(&labels::label(&task.job))),
@@ -667,6 +655,7 @@ fn render_node(node: &NodeDetails) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::Deserialize;
     use serde_json::json;
 
     #[test]
@@ -706,7 +695,7 @@ mod tests {
             2 more attempts are not shown, because they never started or are too old"]]
         .assert_eq(&render_task(
             TaskDetails::deserialize(&found).unwrap(),
-            &BatchTaskProperties::default(),
+            &BatchTask::default(),
             &[],
         ));
     }

@@ -3,9 +3,9 @@
 use crate::times;
 use lote_api::actions::{self, outcomes};
 use lote_api::cluster::members::{
-    ANY_SIZE, ClusterTimeStatus, JoinTokenList, JoinTokenRequest, LeaseStatus, LoadSummary,
-    MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails, MemberListing,
-    MemberRemoval, NewLease, TokenView, TrustRequest, WorkerOwnerName,
+    ANY_SIZE, JoinTokenList, JoinTokenRequest, LeaseStatus, LoadSummary, MachineSummary,
+    MaintenanceRequest, MaintenanceResponse, MemberDetails, MemberListing, MemberRemoval, NewLease,
+    TokenView, TrustRequest, WorkerOwnerName,
 };
 use lote_api::cluster::status::shared_mark;
 use lote_api::file_storage::storage_room::excess_bytes_without;
@@ -21,7 +21,6 @@ use lote_terminal::{errln, note};
 use lote_types::format::age;
 use lote_types::model::{MemberRole, TokenId};
 use lote_types::parse::duration::Seconds;
-use serde::Deserialize;
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -272,7 +271,7 @@ async fn list_hosts(common: &ClientOptions) -> anyhow::Result<()> {
         Err(error) => client.call(routes::LIST_MACHINES).await.map_err(|_| error)?.json()?,
     };
 
-    let MemberListing { members, remotes } = MemberListing::deserialize(&member_list)?;
+    let MemberListing { members, remotes } = routes::LIST_MEMBERS.decode(&member_list)?;
     let mut text = render_member_list(&members);
     if stdout_is_terminal() && !members.is_empty() {
         text += "\n\n`lote host list --help` explains the columns.";
@@ -298,7 +297,7 @@ async fn drain(
     }
 
     let MaintenanceResponse { in_maintenance, busy_nodes, .. } =
-        MaintenanceResponse::deserialize(&response)?;
+        routes::SET_MAINTENANCE.decode(&response)?;
     let resume_command = common.host_command("resume", host);
     let text = if let Some(at) = at
         && !in_maintenance
@@ -332,7 +331,7 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
 
     let request = routes::REMOVE_MEMBER.at([&peer]).optional_query("force", force.then_some(true));
     let mut response = client.call(request).await?.json()?;
-    let removal = MemberRemoval::deserialize(&response)?;
+    let removal = routes::REMOVE_MEMBER.decode(&response)?;
 
     if let (Some(token), OutputFormat::Text) = (&removal.revoked_token, common.output) {
         note!("{}", outcomes::join_token_revoked(token));
@@ -380,7 +379,7 @@ async fn show_or_set_clock(common: &ClientOptions, should_set: bool) -> anyhow::
         client.call(routes::CLOCK).await?.json()?
     };
 
-    let status = ClusterTimeStatus::deserialize(&response)?;
+    let status = routes::CLOCK.decode(&response)?;
     let relation = match (status.ahead_ms, status.behind_ms) {
         (0..1_000, 0) => "not ahead of".to_owned(),
         (0..1_000, behind_ms) => format!("{} behind", age(behind_ms)),
@@ -405,7 +404,7 @@ async fn show_or_set_lease(common: &ClientOptions, lease_ms: Option<u64>) -> any
         None => client.call(routes::LEASE).await?.json()?,
     };
 
-    let LeaseStatus { lease_ms, longest_ms } = LeaseStatus::deserialize(&response)?;
+    let LeaseStatus { lease_ms, longest_ms } = routes::LEASE.decode(&response)?;
     let [lease, longest] = [lease_ms, longest_ms].map(lote_types::format::duration);
     let text = if lease == longest {
         format!("the lease is {lease}")
@@ -620,6 +619,7 @@ pub(super) fn format_load(load: Option<&LoadSummary>) -> [String; 3] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::Deserialize;
     use serde_json::Value;
 
     fn read(member: Value) -> MemberDetails {

@@ -19,7 +19,6 @@ use lote_types::format;
 use lote_types::model::PoolState;
 use lote_types::model::hosts::member::CLOCK_OFF_MS;
 use lote_types::parse::duration::Seconds;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -189,8 +188,7 @@ async fn fetch_status(data_dir: &Path, ticket: Option<&str>) -> anyhow::Result<F
     let client = Client::for_own_coordinator(data_dir)?;
     let request = routes::STATUS.request().optional_query(TICKET_PARAMETER, ticket);
     let json = client.call(request).await.context("could not query the coordinator")?.json()?;
-    let status =
-        ClusterStatus::deserialize(&json).context("could not read the coordinator's answer")?;
+    let status = routes::STATUS.decode(&json).context("could not read the coordinator's answer")?;
 
     for message in status.health.problems.iter().chain(&status.held_up).chain(&status.notes) {
         labels::look_up_mentioned(&client, message).await;
@@ -397,6 +395,7 @@ fn clock_warning(member: &str, off_ms: i64) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::Deserialize;
 
     fn read(answer: Value) -> ClusterStatus {
         ClusterStatus::deserialize(answer).unwrap()

@@ -11,7 +11,6 @@ use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::note;
 use lote_terminal::output::{one_line, or_dash, print_result, table};
 use lote_types::format;
-use serde::Deserialize;
 use serde_json::Value;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -82,7 +81,7 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
 
     let mut after_verification = None;
     if operation == StorageOperation::Verify {
-        after_verification = Some(StorageStatus::deserialize(&response)?);
+        after_verification = Some(routes::STORAGE_STATUS.decode(&response)?);
         // Only repair finds the chunks that are gone, and other copies of the bad ones.
         (_, response) = perform(&client, StorageOperation::Repair).await?;
     }
@@ -90,7 +89,7 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
         response = repeat_repair(&client, response).await?;
     }
 
-    let status = StorageStatus::deserialize(&response)?;
+    let status = routes::STORAGE_STATUS.decode(&response)?;
     let mut text = render_status(&status);
     if operation == StorageOperation::Free {
         let freed = collected_bytes(&status).saturating_sub(collected_bytes(&before));
@@ -125,7 +124,7 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
 async fn repeat_repair(client: &Client, mut response: Value) -> anyhow::Result<Value> {
     let mut previous_short = None;
     loop {
-        let status = StorageStatus::deserialize(&response)?;
+        let status = routes::STORAGE_STATUS.decode(&response)?;
         let has_progressed = previous_short.is_none_or(|short| status.under_replicated < short);
         if repair_failure(&status).is_none() || !has_progressed {
             return Ok(response);
@@ -232,7 +231,7 @@ async fn wait_until_finished(
         };
         failures = 0;
 
-        let status = StorageStatus::deserialize(&response)?;
+        let status = routes::STORAGE_STATUS.decode(&response)?;
         let coordinators = &status.coordinators;
         let has_ended = |coordinator| {
             operation.is_finished(coordinator, before) || operation.is_blocked(coordinator, &status)
@@ -390,6 +389,7 @@ fn row(coordinator: &CoordinatorStorage) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::Deserialize;
     use serde_json::json;
 
     #[test]

@@ -6,6 +6,7 @@ use super::mirror::permission_bits;
 use crate::checksums::Checksums;
 use crate::local_records::RecordEntry;
 use anyhow::{Context, bail};
+use futures::future::LocalBoxFuture;
 use lote_api::job_control::retry::RetryResponse;
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::{Client, ListedBlob};
@@ -81,26 +82,31 @@ pub struct ChangedInput {
 }
 
 /// Compares the copies in `mirror`. Only the machine that has made them can find a change.
-pub async fn find_changed_input(
-    client: &Client,
-    mirror: &str,
-) -> anyhow::Result<Option<ChangedInput>> {
-    let Some(mut origin) = RecordEntry::for_mirror(client, mirror).load::<InputOrigin>()? else {
-        return Ok(None);
-    };
-    // After a project has been moved, its user most likely works in its new folder.
-    if !origin.base.exists() {
-        origin.base = std::env::current_dir().context("could not find the current folder")?;
-    }
+pub fn find_changed_input<'a>(
+    client: &'a Client,
+    mirror: &'a str,
+) -> LocalBoxFuture<'a, anyhow::Result<Option<ChangedInput>>> {
+    Box::pin(async move {
+        let Some(mut origin) = RecordEntry::for_mirror(client, mirror).load::<InputOrigin>()?
+        else {
+            return Ok(None);
+        };
+        // After a project has been moved, its user most likely works in its new folder.
+        if !origin.base.exists() {
+            origin.base = std::env::current_dir().context("could not find the current folder")?;
+        }
 
-    let listing = with_retries(|| client.detailed_blobs_from(mirror, "")).await;
-    let copies = listing.context("could not list the inputs' copies")?;
+        let listing = with_retries(|| client.detailed_blobs_from(mirror, "")).await;
+        let copies = listing.context("could not list the inputs' copies")?;
 
-    let stage = origin.stage.clone();
-    let changed = tokio::task::spawn_blocking(move || origin.find_changed(&copies)).await?;
-    let changed = changed.context("could not compare the local inputs with their copies")?;
-    Ok(changed
-        .map(|path| ChangedInput { stage, path: one_line(&path.to_string_lossy()).to_string() }))
+        let stage = origin.stage.clone();
+        let changed = tokio::task::spawn_blocking(move || origin.find_changed(&copies)).await?;
+        let changed = changed.context("could not compare the local inputs with their copies")?;
+        Ok(changed.map(|path| ChangedInput {
+            stage,
+            path: one_line(&path.to_string_lossy()).to_string(),
+        }))
+    })
 }
 
 /// Refuses the retry that `plan` describes if it would use an outdated copy.

@@ -5,6 +5,7 @@ use crate::checksums::fingerprint_file;
 use crate::durable;
 use crate::sent_files::{self, keep_attributes};
 use anyhow::{Context, anyhow, ensure};
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::job_control::submission::NextRun;
 use lote_api::routes;
@@ -58,7 +59,17 @@ struct TaskDownloads {
 
 /// Downloads all files that match a pattern. If the job has several tasks, each gets a subfolder.
 /// `since` is the submission time by this machine's clock, if known.
-pub async fn collect_files(
+pub fn collect_files<'a>(
+    client: &'a Client,
+    job: &'a str,
+    patterns: &'a [String],
+    destination: &'a Path,
+    since: Option<Timestamp>,
+) -> LocalBoxFuture<'a, anyhow::Result<()>> {
+    Box::pin(download_matches(client, job, patterns, destination, since))
+}
+
+async fn download_matches(
     client: &Client,
     job: &str,
     patterns: &[String],

@@ -4,6 +4,7 @@
 //! resume from them, and expect files that they delete to stay deleted.
 
 use super::abbreviated_list;
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, stream};
 use lote_api::routes;
 use lote_client::Client;
@@ -24,33 +25,35 @@ const AFTER_ALL_RESULTS: &str = "~";
 
 /// Waits for the caller's own jobs among `jobs` that ran in a snapshot. The jobs are cancelled
 /// whatever happens here, so a failure is only a warning.
-pub async fn wait_for(client: &Client, jobs: &[String]) {
-    // A task may be cancelling its own job, whose files come back only after the task has ended.
-    if std::env::var_os("AZ_BATCH_TASK_ID").is_some() {
-        return;
-    }
-
-    let started = Instant::now();
-    let mut is_note_due = Output::Stderr.is_terminal();
-    let mut busy = find_busy(client, jobs.to_vec()).await;
-
-    while !busy.is_empty() && started.elapsed() < TIMEOUT {
-        if is_note_due && started.elapsed() > NOTE_DELAY {
-            note!("waiting for the files of {}", labels(&busy));
-            is_note_due = false;
+pub fn wait_for<'a>(client: &'a Client, jobs: &'a [String]) -> LocalBoxFuture<'a, ()> {
+    Box::pin(async move {
+        // A task may be cancelling its own job, whose files come back only after the task ends.
+        if std::env::var_os("AZ_BATCH_TASK_ID").is_some() {
+            return;
         }
 
-        sleep(POLL_INTERVAL).await;
-        busy = find_busy(client, busy.into_iter().map(|(job, _)| job).collect()).await;
-    }
+        let started = Instant::now();
+        let mut is_note_due = Output::Stderr.is_terminal();
+        let mut busy = find_busy(client, jobs.to_vec()).await;
 
-    if let Some((_, first)) = busy.first() {
-        note!(
-            "the files of {} have not been copied back yet; `lote job pull {}` waits for them",
-            labels(&busy),
-            first.argument()
-        );
-    }
+        while !busy.is_empty() && started.elapsed() < TIMEOUT {
+            if is_note_due && started.elapsed() > NOTE_DELAY {
+                note!("waiting for the files of {}", labels(&busy));
+                is_note_due = false;
+            }
+
+            sleep(POLL_INTERVAL).await;
+            busy = find_busy(client, busy.into_iter().map(|(job, _)| job).collect()).await;
+        }
+
+        if let Some((_, first)) = busy.first() {
+            note!(
+                "the files of {} have not been copied back yet; `lote job pull {}` waits for them",
+                labels(&busy),
+                first.argument()
+            );
+        }
+    })
 }
 
 /// Returns the id and the label of each job whose files are in transit.

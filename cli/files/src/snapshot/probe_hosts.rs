@@ -1,6 +1,7 @@
 //! Asks the cluster which hosts have the submitter's folder.
 
 use super::placement::{JobRequirements, is_silent};
+use futures::future::LocalBoxFuture;
 use lote_api::file_storage::submitter_folder::{
     COURIER_ONLY_QUERY, FolderProbe, FolderProbeResults, UNSEEN_JOBS_QUERY, UnseenJob,
     WAIT_FOR_ALL_QUERY,
@@ -158,14 +159,16 @@ pub async fn query_for_job(
     send_probe(client, None, &[], &describe_job(submission, "")).await
 }
 
-async fn send_probe(
-    client: &Client,
-    person: Option<&VouchedSubmitter>,
-    options: &[&str],
-    probe: &FolderProbe,
-) -> anyhow::Result<FolderProbeResults> {
-    let request =
-        options.iter().copied().fold(routes::PROBE_FOLDER.request(), RouteRequest::query_text);
-    let request = run_as_submitter::vouched_request(request, person, probe).await?;
-    outage_retry::with_retries(|| client.ask(request.clone())).await
+fn send_probe<'a>(
+    client: &'a Client,
+    person: Option<&'a VouchedSubmitter>,
+    options: &'a [&'a str],
+    probe: &'a FolderProbe,
+) -> LocalBoxFuture<'a, anyhow::Result<FolderProbeResults>> {
+    Box::pin(async move {
+        let request =
+            options.iter().copied().fold(routes::PROBE_FOLDER.request(), RouteRequest::query_text);
+        let request = run_as_submitter::vouched_request(request, person, probe).await?;
+        outage_retry::with_retries(|| client.ask(request.clone())).await
+    })
 }

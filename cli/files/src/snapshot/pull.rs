@@ -6,6 +6,7 @@
 
 use super::{display_path, is_callers_folder, stored_snapshot};
 use anyhow::{Context, ensure};
+use futures::future::LocalBoxFuture;
 use lote_api::command_codes::CommandCode;
 use lote_api::errors::Code;
 use lote_api::file_storage::submitter_folder::{FolderResults, FolderTaskResult};
@@ -182,24 +183,27 @@ pub async fn pull_and_report(client: &Client, job: &str, is_quiet: bool) -> anyh
 
 /// Like [`pull_and_report`], for a resumed job. If a successful task's final files became conflict
 /// copies, it returns the reason for [`ensure_complete`].
-pub async fn pull_and_report_new(
-    client: &Client,
-    job: &str,
+pub fn pull_and_report_new<'a>(
+    client: &'a Client,
+    job: &'a str,
     is_quiet: bool,
-    earlier_runs: &EndedRuns,
-) -> anyhow::Result<Option<String>> {
-    let run = RunResults::list_if_visible(client, job).await?;
-    let (PulledResults { totals, has_conflict }, missing) =
-        pull_all_runs(client, run, None, earlier_runs).await?;
+    earlier_runs: &'a EndedRuns,
+) -> LocalBoxFuture<'a, anyhow::Result<Option<String>>> {
+    Box::pin(async move {
+        let run = RunResults::list_if_visible(client, job).await?;
+        let (PulledResults { totals, has_conflict }, missing) =
+            pull_all_runs(client, run, None, earlier_runs).await?;
 
-    let summary = if is_quiet { Vec::new() } else { totals.summary() };
-    for line in summary.into_iter().chain(totals.differences()) {
-        note!("{}", one_line(&line));
-    }
+        let summary = if is_quiet { Vec::new() } else { totals.summary() };
+        for line in summary.into_iter().chain(totals.differences()) {
+            note!("{}", one_line(&line));
+        }
 
-    ensure_complete(job, missing)?;
-    let conflict = has_conflict.into_iter().find(|(_, has_conflict)| *has_conflict);
-    Ok(conflict.map(|(task, _)| format!("files of task {task} were saved only as conflict copies")))
+        ensure_complete(job, missing)?;
+        let conflict = has_conflict.into_iter().find(|(_, has_conflict)| *has_conflict);
+        Ok(conflict
+            .map(|(task, _)| format!("files of task {task} were saved only as conflict copies")))
+    })
 }
 
 /// The note for a submitter whose folder no worker writes to.
@@ -228,33 +232,35 @@ pub(super) async fn fetch_snapshot(client: &Client, job: &str) -> anyhow::Result
 
 /// Pulls the results of all runs, and says why some are missing. If `run` is a retry, the totals
 /// count only its own results and the results that this call writes.
-async fn pull_all_runs(
-    client: &Client,
+fn pull_all_runs<'a>(
+    client: &'a Client,
     mut run: RunResults,
-    to: Option<&Path>,
-    earlier_runs: &EndedRuns,
-) -> anyhow::Result<(PulledResults, Option<String>)> {
-    if let Some(delay) = &run.listing.delay {
-        note!("{}", one_line(&delay.sentence(&run.id)));
-    }
+    to: Option<&'a Path>,
+    earlier_runs: &'a EndedRuns,
+) -> LocalBoxFuture<'a, anyhow::Result<(PulledResults, Option<String>)>> {
+    Box::pin(async move {
+        if let Some(delay) = &run.listing.delay {
+            note!("{}", one_line(&delay.sentence(&run.id)));
+        }
 
-    let mut pulled = PulledResults::default();
-    let run_ids = run.listing.runs.clone();
-    if run_ids.len() <= 1 {
-        run.forget_files_of(earlier_runs);
-        run.pull(client, to, true, &mut pulled).await?;
-        return Ok((pulled, run.listing.unsaved));
-    }
+        let mut pulled = PulledResults::default();
+        let run_ids = run.listing.runs.clone();
+        if run_ids.len() <= 1 {
+            run.forget_files_of(earlier_runs);
+            run.pull(client, to, true, &mut pulled).await?;
+            return Ok((pulled, run.listing.unsaved));
+        }
 
-    for id in &run_ids {
-        let is_requested = [&run_ids[0], id].iter().any(|id| id.eq_ignore_ascii_case(&run.id));
-        let mut results = RunResults::list_if_visible(client, id).await?;
-        results.forget_files_of(earlier_runs);
-        results.pull(client, to, is_requested, &mut pulled).await?;
-    }
+        for id in &run_ids {
+            let is_requested = [&run_ids[0], id].iter().any(|id| id.eq_ignore_ascii_case(&run.id));
+            let mut results = RunResults::list_if_visible(client, id).await?;
+            results.forget_files_of(earlier_runs);
+            results.pull(client, to, is_requested, &mut pulled).await?;
+        }
 
-    // Only now have the machines of every retry stored their files, or failed to.
-    Ok((pulled, fetch_page(client, run.routes, &run.id, "").await?.unsaved))
+        // Only now have the machines of every retry stored their files, or failed to.
+        Ok((pulled, fetch_page(client, run.routes, &run.id, "").await?.unsaved))
+    })
 }
 
 async fn fetch_page(

@@ -7,6 +7,7 @@ use super::scan::{FolderScan, ScanPurpose};
 use super::upload_report::{OtherFolder, OutwardLinks, UploadReport};
 use super::{abbreviated_list, base_python, display_path, home_dir, needed_libc, sendable, upload};
 use anyhow::{Context, ensure};
+use futures::future::LocalBoxFuture;
 use lote_api::file_storage::submitter_folder::FolderProbeResults;
 use lote_client::Client;
 use lote_shared::c_library::libc_version;
@@ -223,7 +224,15 @@ impl SnapshotListing {
         Ok((snapshot, report))
     }
 
-    pub async fn upload_trees(
+    pub fn upload_trees<'a>(
+        self,
+        client: &'a Client,
+        probe: &'a FolderProbeResults,
+    ) -> LocalBoxFuture<'a, anyhow::Result<UploadedSnapshot>> {
+        Box::pin(self.upload_each_tree(client, probe))
+    }
+
+    async fn upload_each_tree(
         self,
         client: &Client,
         probe: &FolderProbeResults,

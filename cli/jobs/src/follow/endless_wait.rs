@@ -1,7 +1,7 @@
 //! Keeps a command that runs inside a task from waiting for ever for jobs that need the task's own
 //! resources. The command reports its wait, and the cluster judges it.
 
-use futures::future::join_all;
+use futures::future::{LocalBoxFuture, join_all};
 use lote_api::command_codes::CommandCode;
 use lote_api::routes;
 use lote_api::task_details::task_waits::{REPORT_INTERVAL_MS, WaitReport};
@@ -39,27 +39,32 @@ impl EndlessWaitWatch {
 
 /// Tells all coordinators that this command's task waits for `jobs`, and fails if that wait would
 /// never end. Does nothing outside a task.
-pub async fn report_wait(client: &Client, jobs: Vec<String>) -> anyhow::Result<()> {
-    let variables = ["AZ_BATCH_JOB_ID", "AZ_BATCH_TASK_ID", "AZ_BATCH_NODE_ID"].map(std::env::var);
-    let [Ok(own_job), Ok(own_task), Ok(node)] = variables else { return Ok(()) };
-    let report = WaitReport { node, jobs };
-    let request = routes::REPORT_WAIT.at([own_job.as_str(), own_task.as_str()]).body(&report)?;
+pub fn report_wait(client: &Client, jobs: Vec<String>) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+    Box::pin(async move {
+        let variables =
+            ["AZ_BATCH_JOB_ID", "AZ_BATCH_TASK_ID", "AZ_BATCH_NODE_ID"].map(std::env::var);
+        let [Ok(own_job), Ok(own_task), Ok(node)] = variables else { return Ok(()) };
+        let report = WaitReport { node, jobs };
+        let request =
+            routes::REPORT_WAIT.at([own_job.as_str(), own_task.as_str()]).body(&report)?;
 
-    // The task may belong to another cluster, and the caller's own requests report any outage.
-    let coordinators = client.for_each_coordinator();
-    let answers = coordinators.iter().map(|one| timeout(ANSWER_TIMEOUT, one.ask(request.clone())));
-    let mut verdicts = join_all(answers).await.into_iter().flatten().flatten();
-    if !verdicts.any(|verdict| verdict.is_endless) {
-        return Ok(());
-    }
+        // The task may belong to another cluster, and the caller's own requests report any outage.
+        let coordinators = client.for_each_coordinator();
+        let answers =
+            coordinators.iter().map(|one| timeout(ANSWER_TIMEOUT, one.ask(request.clone())));
+        let mut verdicts = join_all(answers).await.into_iter().flatten().flatten();
+        if !verdicts.any(|verdict| verdict.is_endless) {
+            return Ok(());
+        }
 
-    let message = format!(
-        "the job `{}` can never start, because it needs resources that are held by tasks which \
-         wait for jobs themselves, such as task {own_task} of job `{own_job}`, in which this \
-         command runs; ask for fewer resources, or run fewer such tasks at once",
-        report.jobs.first().map_or("", String::as_str)
-    );
-    Err(command_error(CommandCode::JobBlockedByWaiter, message))
+        let message = format!(
+            "the job `{}` can never start, because it needs resources that are held by tasks which \
+             wait for jobs themselves, such as task {own_task} of job `{own_job}`, in which this \
+             command runs; ask for fewer resources, or run fewer such tasks at once",
+            report.jobs.first().map_or("", String::as_str)
+        );
+        Err(command_error(CommandCode::JobBlockedByWaiter, message))
+    })
 }
 
 pub fn is_endless_wait(error: &anyhow::Error) -> bool {

@@ -7,6 +7,7 @@ use super::task_events::TaskEventPoller;
 use super::time_left::Countdown;
 use super::{failure_origin, failures, stored_files, usage_summary};
 use anyhow::{Context, ensure};
+use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::command_codes::CommandCode;
 use lote_api::job_control::retry::JobRuns;
@@ -102,42 +103,45 @@ pub async fn wait_for_each(client: &Client, jobs: &[String], output: OutputForma
     code
 }
 
-async fn wait_and_report(
-    client: &Client,
-    job: &str,
+fn wait_and_report<'a>(
+    client: &'a Client,
+    job: &'a str,
     output: OutputFormat,
-    resume: Option<&StoredResume>,
-    earlier_runs: &EndedRuns,
-) -> anyhow::Result<WaitOutcome> {
-    let Some(ended) = EndedJob::wait_for(client, job, earlier_runs, None).await? else {
-        return Ok(WaitOutcome::Interrupted);
-    };
-    match output {
-        OutputFormat::Json => print_json_value(&ended.to_json(client, job).await?)?,
-        OutputFormat::Text => {
-            ended.print(client, job).await;
-            let groups = failures::only_groups(&ended.failures);
-            if !groups.is_empty() {
-                let hint = failure_hint(client, job, &groups, resume).await?;
-                say!("{}", hints::next_step(hint, &format!("tasks/{job}")));
+    resume: Option<&'a StoredResume>,
+    earlier_runs: &'a EndedRuns,
+) -> LocalBoxFuture<'a, anyhow::Result<WaitOutcome>> {
+    Box::pin(async move {
+        let Some(ended) = EndedJob::wait_for(client, job, earlier_runs, None).await? else {
+            return Ok(WaitOutcome::Interrupted);
+        };
+        match output {
+            OutputFormat::Json => print_json_value(&ended.to_json(client, job).await?)?,
+            OutputFormat::Text => {
+                ended.print(client, job).await;
+                let groups = failures::only_groups(&ended.failures);
+                if !groups.is_empty() {
+                    let hint = failure_hint(client, job, &groups, resume).await?;
+                    say!("{}", hints::next_step(hint, &format!("tasks/{job}")));
+                }
             }
         }
-    }
 
-    if let Some(pruning) = resume.and_then(|resume| resume.pruning.as_ref()) {
-        pruning.run(client).await?;
-    }
-    let lacks_results = stored_files::report(client, job, !ended.has_succeeded()).await;
-    if ended.has_reached_max_failures {
-        let message = wording::failure_limit_reached(job);
-        return Err(command_error(CommandCode::MaxFailuresReached, message));
-    }
-    // A JSON answer has been printed, so an error would add a second one.
-    let conflict = pull::ensure_complete(job, ended.conflict).inspect_err(|error| note!("{error}"));
-    Ok(if ended.counts.failed > 0 || lacks_results || conflict.is_err() {
-        WaitOutcome::Failed
-    } else {
-        WaitOutcome::Succeeded
+        if let Some(pruning) = resume.and_then(|resume| resume.pruning.as_ref()) {
+            pruning.run(client).await?;
+        }
+        let lacks_results = stored_files::report(client, job, !ended.has_succeeded()).await;
+        if ended.has_reached_max_failures {
+            let message = wording::failure_limit_reached(job);
+            return Err(command_error(CommandCode::MaxFailuresReached, message));
+        }
+        // A JSON answer has been printed, so an error would add a second one.
+        let conflict =
+            pull::ensure_complete(job, ended.conflict).inspect_err(|error| note!("{error}"));
+        Ok(if ended.counts.failed > 0 || lacks_results || conflict.is_err() {
+            WaitOutcome::Failed
+        } else {
+            WaitOutcome::Succeeded
+        })
     })
 }
 
@@ -167,46 +171,48 @@ impl EndedJob {
     }
 
     /// Shows the job's progress, and pulls its results. Returns `None` after Ctrl-C.
-    async fn wait_for(
-        client: &Client,
-        job: &str,
-        earlier_runs: &EndedRuns,
+    fn wait_for<'a>(
+        client: &'a Client,
+        job: &'a str,
+        earlier_runs: &'a EndedRuns,
         own_tasks: Option<u64>,
-    ) -> anyhow::Result<Option<EndedJob>> {
-        labels::look_up(client, job).await;
-        let style =
-            ProgressStyle::with_template("{prefix} {bar:20} {pos}/{len} completed{wide_msg}")?;
-        let bar = ProgressBar::new(0).with_style(style).with_prefix(labels::label(job));
+    ) -> LocalBoxFuture<'a, anyhow::Result<Option<EndedJob>>> {
+        Box::pin(async move {
+            labels::look_up(client, job).await;
+            let style =
+                ProgressStyle::with_template("{prefix} {bar:20} {pos}/{len} completed{wide_msg}")?;
+            let bar = ProgressBar::new(0).with_style(style).with_prefix(labels::label(job));
 
-        let mut conflict = None;
-        let completion = async {
-            let ended = poll_until_complete(client, job, own_tasks, &bar).await;
-            // Pull the results even if the job was cancelled; skip them only after a transient
-            // error.
-            if !ended.as_ref().is_err_and(lote_client::is_transient) {
-                conflict = pull::pull_and_report_new(client, job, false, earlier_runs).await?;
-            }
-            ended
-        };
-        let CompletedJob { counts, has_reached_max_failures } = tokio::select! {
-            ended = completion => ended?,
-            caught = interrupts::ctrl_c() => {
-                caught?;
-                bar.finish_and_clear();
-                note!(
-                    "the job keeps running; `lote job wait {job}` waits for it, and `lote job \
-                     cancel {job}` cancels it"
-                );
-                return Ok(None);
-            }
-        };
+            let mut conflict = None;
+            let completion = async {
+                let ended = poll_until_complete(client, job, own_tasks, &bar).await;
+                // Pull the results even if the job was cancelled; skip them only after a transient
+                // error.
+                if !ended.as_ref().is_err_and(lote_client::is_transient) {
+                    conflict = pull::pull_and_report_new(client, job, false, earlier_runs).await?;
+                }
+                ended
+            };
+            let CompletedJob { counts, has_reached_max_failures } = tokio::select! {
+                ended = completion => ended?,
+                caught = interrupts::ctrl_c() => {
+                    caught?;
+                    bar.finish_and_clear();
+                    note!(
+                        "the job keeps running; `lote job wait {job}` waits for it, and `lote job \
+                         cancel {job}` cancels it"
+                    );
+                    return Ok(None);
+                }
+            };
 
-        let failures = if counts.failed > 0 {
-            failures::fetch_rows(client, job, true).await?
-        } else {
-            Vec::new()
-        };
-        Ok(Some(EndedJob { counts, own_tasks, has_reached_max_failures, conflict, failures }))
+            let failures = if counts.failed > 0 {
+                failures::fetch_rows(client, job, true).await?
+            } else {
+                Vec::new()
+            };
+            Ok(Some(EndedJob { counts, own_tasks, has_reached_max_failures, conflict, failures }))
+        })
     }
 
     pub fn has_succeeded(&self) -> bool {
@@ -241,31 +247,40 @@ impl EndedJob {
         conflicts > 0 && (has_no_other_cause || self.has_reached_max_failures)
     }
 
-    pub async fn to_json(&self, client: &Client, job: &str) -> anyhow::Result<Value> {
-        let failed = if self.counts.failed > 0 {
-            failures::failed_tasks_json(client, job, &failures::only_groups(&self.failures)).await?
-        } else {
-            json!([])
-        };
-        Ok(json!({ "job": job, "taskCounts": batch_counts(self.counts), "failed": failed }))
+    pub fn to_json<'a>(
+        &'a self,
+        client: &'a Client,
+        job: &'a str,
+    ) -> LocalBoxFuture<'a, anyhow::Result<Value>> {
+        Box::pin(async move {
+            let failed = if self.counts.failed > 0 {
+                failures::failed_tasks_json(client, job, &failures::only_groups(&self.failures))
+                    .await?
+            } else {
+                json!([])
+            };
+            Ok(json!({ "job": job, "taskCounts": batch_counts(self.counts), "failed": failed }))
+        })
     }
 
     /// Prints the counts, and why tasks have failed.
-    pub async fn print(&self, client: &Client, job: &str) {
-        let ReportedTaskCounts { active, succeeded, failed, .. } =
-            of_last_submission(self.counts, self.own_tasks);
-        let not_run = if active > 0 { format!(", {active} not run") } else { String::new() };
-        outln!("job {}: {succeeded} succeeded, {failed} failed{not_run}", labels::label(job));
-        usage_summary::print(client, job).await;
+    pub fn print<'a>(&'a self, client: &'a Client, job: &'a str) -> LocalBoxFuture<'a, ()> {
+        Box::pin(async move {
+            let ReportedTaskCounts { active, succeeded, failed, .. } =
+                of_last_submission(self.counts, self.own_tasks);
+            let not_run = if active > 0 { format!(", {active} not run") } else { String::new() };
+            outln!("job {}: {succeeded} succeeded, {failed} failed{not_run}", labels::label(job));
+            usage_summary::print(client, job).await;
 
-        if !self.failures.is_empty() {
-            outln!("{}", failures::render_table(&self.failures));
-        }
-        failures::print_explanations(client, job, &self.failures).await;
-        let groups = failures::only_groups(&self.failures);
-        for line in groups.iter().filter_map(failures::describe_machine) {
-            note!("{line}");
-        }
+            if !self.failures.is_empty() {
+                outln!("{}", failures::render_table(&self.failures));
+            }
+            failures::print_explanations(client, job, &self.failures).await;
+            let groups = failures::only_groups(&self.failures);
+            for line in groups.iter().filter_map(failures::describe_machine) {
+                note!("{line}");
+            }
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! `--prune`: deletes the obsolete results that the coordinator lists, with the user's rights.
 
 use anyhow::Context;
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, stream};
 use lote_api::file_storage::job_files::count_files;
 use lote_api::routes;
@@ -35,13 +36,20 @@ pub enum PruneOutcome {
 
 impl Pruning {
     /// Call this when the job has ended.
-    pub async fn run(&self, client: &Client) -> anyhow::Result<PruneOutcome> {
-        let Some(folder) = &self.request.stage.folder else { return Ok(PruneOutcome::Deleted(0)) };
-        let fetch = async || {
-            let request = routes::PLAN_PRUNING.body(&self.request)?;
-            with_retries(|| client.call(request.clone())).await.context("--prune")?.read()
-        };
-        self.apply(client, folder, fetch().await?, fetch).await
+    pub fn run<'a>(
+        &'a self,
+        client: &'a Client,
+    ) -> LocalBoxFuture<'a, anyhow::Result<PruneOutcome>> {
+        Box::pin(async move {
+            let Some(folder) = &self.request.stage.folder else {
+                return Ok(PruneOutcome::Deleted(0));
+            };
+            let fetch = async || {
+                let request = routes::PLAN_PRUNING.body(&self.request)?;
+                with_retries(|| client.call(request.clone())).await.context("--prune")?.read()
+            };
+            self.apply(client, folder, fetch().await?, fetch).await
+        })
     }
 
     /// Deletes the files of a plan from `folder`.

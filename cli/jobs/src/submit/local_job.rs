@@ -24,6 +24,7 @@ use super::options::start_conditions::{AfterSpec, StartArguments};
 use super::options::store_option::StoreArguments;
 use super::options::typed_options::TypedOptions;
 use anyhow::{bail, ensure};
+use futures::future::LocalBoxFuture;
 use lote_api::job_control::description::JobSettings;
 use lote_api::stored_jobs::local_facts::{Locale, StageOrigin};
 use lote_api::stored_jobs::{checks, has_stored_paths};
@@ -369,19 +370,25 @@ impl LocalJob {
     }
 
     /// Replaces `@17`, `@last` and names in the options that refer to an existing job.
-    pub async fn resolve_references(&mut self, client: &Client) -> anyhow::Result<()> {
-        for after in &mut self.after {
-            after.id = with_retries(|| reference::resolve_dependency(client, &after.id)).await?;
-        }
+    pub fn resolve_references<'a>(
+        &'a mut self,
+        client: &'a Client,
+    ) -> LocalBoxFuture<'a, anyhow::Result<()>> {
+        Box::pin(async move {
+            for after in &mut self.after {
+                after.id =
+                    with_retries(|| reference::resolve_dependency(client, &after.id)).await?;
+            }
 
-        for stage in self.as_is.iter_mut().filter(|stage| stage.starts_with('@')) {
-            *stage = reference::resolve_exact(client, stage).await?.to_ascii_lowercase();
-        }
+            for stage in self.as_is.iter_mut().filter(|stage| stage.starts_with('@')) {
+                *stage = reference::resolve_exact(client, stage).await?.to_ascii_lowercase();
+            }
 
-        if let Some(id) = self.resumed_id() {
-            let resolved = reference::resolve_exact(client, id).await;
-            self.id = Some(resolved.or_else(reference::keep_as_id)?);
-        }
-        Ok(())
+            if let Some(id) = self.resumed_id() {
+                let resolved = reference::resolve_exact(client, id).await;
+                self.id = Some(resolved.or_else(reference::keep_as_id)?);
+            }
+            Ok(())
+        })
     }
 }

@@ -13,6 +13,7 @@ use super::placement::destination::SubmitDestination;
 use super::placement::{result_store, script_variables};
 use super::{LocalJob, TasksToSubmit, generate_id, notify};
 use anyhow::{Context, anyhow, ensure};
+use futures::future::LocalBoxFuture;
 use lote_api::job_control::description::tasks::ExpandedTasks;
 use lote_api::job_control::description::{JobDescription, JobSettings, SubmissionContext};
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
@@ -44,7 +45,16 @@ pub struct PreparedJob {
 
 impl PreparedJob {
     /// Builds the submission and uploads its files.
-    pub async fn build(
+    pub fn build<'a>(
+        client: &'a Client,
+        job: &'a LocalJob,
+        task_set: TasksToSubmit,
+        destination: &'a SubmitDestination,
+    ) -> LocalBoxFuture<'a, anyhow::Result<PreparedJob>> {
+        Box::pin(Self::complete_and_upload(client, job, task_set, destination))
+    }
+
+    async fn complete_and_upload(
         client: &Client,
         job: &LocalJob,
         task_set: TasksToSubmit,

@@ -8,6 +8,7 @@ use crate::follow;
 use crate::follow::endless_wait::cancel_if_endless;
 use crate::follow::task::{CLOSED_PIPE_EXIT_CODE, cancel_job, task_exit_code};
 use anyhow::{bail, ensure};
+use futures::future::LocalBoxFuture;
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
 use lote_client::batch_types::{self, BatchTask};
@@ -64,7 +65,7 @@ pub async fn main(
     let started_at = clock::wall();
     let client = client(&job.common)?;
     job.resolve_references(&client).await?;
-    let task = match run_attached(&client, submitter, &mut job, |_| {}).await? {
+    let task = match run_attached(&client, submitter, &mut job, &|_| {}).await? {
         ControlFlow::Continue(task) => task,
         ControlFlow::Break(code) => return Ok(code),
     };
@@ -100,49 +101,53 @@ fn explain_end(job: &LocalJob, id: &str, task: &BatchTask) {
 /// Creates the job, and prints its task's output until the task ends. Returns the task, or the exit
 /// code for an interrupting signal or a closed pipe. For a job from Slurm's commands, `on_start` is
 /// called when the task has started.
-pub async fn run_attached(
-    client: &Client,
-    submitter: &dyn Submitter,
-    job: &mut LocalJob,
-    on_start: impl FnOnce(&LocalJob),
-) -> anyhow::Result<ControlFlow<ExitCode, Value>> {
-    let (id, mut interrupts) = match submit_and_await_start(client, submitter, job).await? {
-        ControlFlow::Continue(started) => started,
-        ControlFlow::Break(code) => return Ok(ControlFlow::Break(code)),
-    };
-    on_start(job);
-
-    let mut printing = pin!(async {
-        let output = follow::task::print_output(client, &id, "1");
-        let task = if job.slurm.is_none() && job.wants.gpus.is_none() {
-            follow::gpu_note::print_during(client, &id, output).await?
-        } else {
-            output.await?
+pub fn run_attached<'a>(
+    client: &'a Client,
+    submitter: &'a dyn Submitter,
+    job: &'a mut LocalJob,
+    on_start: &'a dyn Fn(&LocalJob),
+) -> LocalBoxFuture<'a, anyhow::Result<ControlFlow<ExitCode, Value>>> {
+    Box::pin(async move {
+        let (id, mut interrupts) = match submit_and_await_start(client, submitter, job).await? {
+            ControlFlow::Continue(started) => started,
+            ControlFlow::Break(code) => return Ok(ControlFlow::Break(code)),
         };
+        on_start(job);
 
-        let pulled = lote_files::snapshot::pull::pull_and_report(client, &id, job.slurm.is_some());
-        pulled.await.map(|()| task)
-    });
-    tokio::select! {
-        task = &mut printing => {
-            if task.as_ref().is_err_and(Output::is_closed_pipe) {
-                note!(
-                    "the output was closed, but the job keeps running; `lote cancel {id}` stops it"
-                );
-                return Ok(ControlFlow::Break(ExitCode::from(CLOSED_PIPE_EXIT_CODE)));
+        let mut printing = pin!(async {
+            let output = follow::task::print_output(client, &id, "1");
+            let task = if job.slurm.is_none() && job.wants.gpus.is_none() {
+                follow::gpu_note::print_during(client, &id, output).await?
+            } else {
+                output.await?
+            };
+
+            let pulled =
+                lote_files::snapshot::pull::pull_and_report(client, &id, job.slurm.is_some());
+            pulled.await.map(|()| task)
+        });
+        tokio::select! {
+            task = &mut printing => {
+                if task.as_ref().is_err_and(Output::is_closed_pipe) {
+                    note!(
+                        "the output was closed, but the job keeps running; `lote cancel {id}` \
+                         stops it"
+                    );
+                    return Ok(ControlFlow::Break(ExitCode::from(CLOSED_PIPE_EXIT_CODE)));
+                }
+                Ok(ControlFlow::Continue(cancel_if_endless(client, &id, task).await?))
             }
-            Ok(ControlFlow::Continue(cancel_if_endless(client, &id, task).await?))
-        }
-        code = interrupts.next() => {
-            cancel_job(client, &id).await?;
-            // Print the command's last output, unless the user interrupts again.
-            tokio::select! {
-                _ = printing => {}
-                _ = interrupts.next() => {}
+            code = interrupts.next() => {
+                cancel_job(client, &id).await?;
+                // Print the command's last output, unless the user interrupts again.
+                tokio::select! {
+                    _ = printing => {}
+                    _ = interrupts.next() => {}
+                }
+                Ok(ControlFlow::Break(ExitCode::from(code)))
             }
-            Ok(ControlFlow::Break(ExitCode::from(code)))
         }
-    }
+    })
 }
 
 /// Creates the job, and waits for its start if it has a terminal or is from Slurm's commands.

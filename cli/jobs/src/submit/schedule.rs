@@ -4,6 +4,7 @@ use super::placement::destination::SubmitDestination;
 use super::prepare::PreparedJob;
 use super::{DirectiveUse, LocalJob, SubmitArguments, TasksToSubmit};
 use anyhow::bail;
+use futures::future::LocalBoxFuture;
 use lote_api::job_control::schedule::{ScheduleReceipt, ScheduleSubmission, UnschedulableOption};
 use lote_api::routes;
 use lote_client::Client;
@@ -13,44 +14,47 @@ use lote_files::snapshot;
 use lote_terminal::note;
 
 /// Fills the job of `request` from the options, uploads its files, and sends the request.
-pub async fn send(
+pub fn send(
     client: &Client,
     arguments: SubmitArguments,
     mut request: ScheduleSubmission,
-) -> anyhow::Result<ScheduleReceipt> {
-    let job = &mut arguments.into_local_job()?;
-    if let Some(option) = find_unsupported_option(job) {
-        bail!(option);
-    }
-    job.read_sources(DirectiveUse::Ignore("a schedule"))?;
+) -> LocalBoxFuture<'_, anyhow::Result<ScheduleReceipt>> {
+    Box::pin(async move {
+        let job = &mut arguments.into_local_job()?;
+        if let Some(option) = find_unsupported_option(job) {
+            bail!(option);
+        }
+        job.read_sources(DirectiveUse::Ignore("a schedule"))?;
 
-    let mut destination = SubmitDestination::find(client, job, None).await?;
-    // A schedule takes no snapshot, so a pool's default of --here must not send a person's jobs to
-    // a folder that the machines may lack.
-    if destination.person.is_some() && destination.place.is_here() && !job.place.is_here() {
-        destination.person = VouchedSubmitter::signed_in(client);
-        destination.place = job.place.clone();
-    }
+        let mut destination = SubmitDestination::find(client, job, None).await?;
+        // A schedule takes no snapshot, so a pool's default of --here must not send a person's jobs
+        // to a folder that the machines may lack.
+        if destination.person.is_some() && destination.place.is_here() && !job.place.is_here() {
+            destination.person = VouchedSubmitter::signed_in(client);
+            destination.place = job.place.clone();
+        }
 
-    let prepared =
-        PreparedJob::build(client, job, TasksToSubmit::from_job(job)?, &destination).await?;
-    request.job = prepared.submission;
-    if destination.place.is_here() {
-        snapshot::keep_schedule_in_place(client, prepared.person.as_ref(), &mut request.job)
-            .await?;
-    }
+        let prepared =
+            PreparedJob::build(client, job, TasksToSubmit::from_job(job)?, &destination).await?;
+        request.job = prepared.submission;
+        if destination.place.is_here() {
+            snapshot::keep_schedule_in_place(client, prepared.person.as_ref(), &mut request.job)
+                .await?;
+        }
 
-    let submit = routes::SUBMIT_SCHEDULE.request().creating(&request.id);
-    let submit = vouched_request(submit, prepared.person.as_ref(), &request).await?;
-    let response = with_retries(|| client.call(submit.clone())).await?;
+        let submit = routes::SUBMIT_SCHEDULE.request().creating(&request.id);
+        let submit = vouched_request(submit, prepared.person.as_ref(), &request).await?;
+        let response = with_retries(|| client.call(submit.clone())).await?;
 
-    if destination.pool_lookup.is_err() {
-        note!(
-            "there is no pool `{}` yet; the schedule's jobs will wait until the pool is created",
-            destination.pool
-        );
-    }
-    response.read()
+        if destination.pool_lookup.is_err() {
+            note!(
+                "there is no pool `{}` yet; the schedule's jobs will wait until the pool is \
+                 created",
+                destination.pool
+            );
+        }
+        response.read()
+    })
 }
 
 /// Finds an option that a schedule cannot take, before any file is read or sent.

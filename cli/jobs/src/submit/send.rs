@@ -2,6 +2,7 @@
 
 use super::options::start_conditions;
 use anyhow::anyhow;
+use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::errors::Code;
 use lote_api::job_control::submission::warnings;
@@ -41,20 +42,22 @@ impl fmt::Display for UnconfirmedSubmission {
 }
 
 /// Like [`send_submission`], but explains why the next run of a resumed job exists already.
-pub async fn send_run(
-    client: &Client,
-    person: Option<&VouchedSubmitter>,
+pub fn send_run<'a>(
+    client: &'a Client,
+    person: Option<&'a VouchedSubmitter>,
     submission: Submission,
-    dependencies: &[start_conditions::AfterSpec],
-) -> anyhow::Result<SubmissionReceipt> {
-    let resumed = submission.resumes.as_ref().map(|resume| resume.job.clone());
-    match (send_submission(client, person, submission, dependencies).await, resumed) {
-        (Err(error), Some(job)) if has_code(&error, Code::JobExists) => Err(anyhow!(
-            "another command has just resumed the job `{job}`, so no tasks were added; run your \
-             command again"
-        )),
-        (receipt, _) => receipt,
-    }
+    dependencies: &'a [start_conditions::AfterSpec],
+) -> LocalBoxFuture<'a, anyhow::Result<SubmissionReceipt>> {
+    Box::pin(async move {
+        let resumed = submission.resumes.as_ref().map(|resume| resume.job.clone());
+        match (send_submission(client, person, submission, dependencies).await, resumed) {
+            (Err(error), Some(job)) if has_code(&error, Code::JobExists) => Err(anyhow!(
+                "another command has just resumed the job `{job}`, so no tasks were added; run \
+                 your command again"
+            )),
+            (receipt, _) => receipt,
+        }
+    })
 }
 
 /// Submits the job. With `person`, the tasks run as that user instead of a user of the pool.
@@ -172,22 +175,25 @@ async fn explain_partial_failure(
 }
 
 /// Sends a submission that fits into one request. The caller shows the warnings of the receipt.
-pub async fn send_request(
-    client: &Client,
-    person: Option<&VouchedSubmitter>,
-    request: &Submission,
-) -> anyhow::Result<SubmissionReceipt> {
-    let submit =
-        vouched_request(routes::SUBMIT.request().creating(&request.id), person, request).await?;
-    // The request's idempotency key keeps the cluster from creating the job twice.
-    let post = || client.call(submit.clone());
-    match if request.dry_run { post().await } else { with_retries(post).await } {
-        Ok(response) => response.read(),
-        Err(error) if !is_transient(&error) || request.dry_run => Err(error),
-        Err(error) => Err(UnconfirmedSubmission {
-            job: request.id.clone(),
-            why: api_error::format_error(&error),
+pub fn send_request<'a>(
+    client: &'a Client,
+    person: Option<&'a VouchedSubmitter>,
+    request: &'a Submission,
+) -> LocalBoxFuture<'a, anyhow::Result<SubmissionReceipt>> {
+    Box::pin(async move {
+        let submit =
+            vouched_request(routes::SUBMIT.request().creating(&request.id), person, request)
+                .await?;
+        // The request's idempotency key keeps the cluster from creating the job twice.
+        let post = || client.call(submit.clone());
+        match if request.dry_run { post().await } else { with_retries(post).await } {
+            Ok(response) => response.read(),
+            Err(error) if !is_transient(&error) || request.dry_run => Err(error),
+            Err(error) => Err(UnconfirmedSubmission {
+                job: request.id.clone(),
+                why: api_error::format_error(&error),
+            }
+            .into()),
         }
-        .into()),
-    }
+    })
 }

@@ -5,6 +5,7 @@ use super::{DirectiveUse, LocalJob, SubmitArguments, SubmittingCommand, job_id_f
 use crate::follow;
 use crate::shell::{OnHangup, SHELL_TASK_ID, attach_terminal};
 use anyhow::ensure;
+use futures::future::LocalBoxFuture;
 use lote_client::Client;
 use lote_client::common_options::client;
 use lote_client::interrupts::Interrupts;
@@ -70,31 +71,34 @@ pub async fn main(arguments: ShellArguments, stored: &dyn Submitter) -> anyhow::
 
     job.read_sources(DirectiveUse::Unread)?;
     job.resolve_references(&client).await?;
-    submit_and_attach(&client, submitter::choose(&job, stored), &mut job, |_| {}).await
+    submit_and_attach(&client, submitter::choose(&job, stored), &mut job, &|_| {}).await
 }
 
 /// Creates the job, and attaches to its terminal until it ends or the user detaches. `on_start` is
 /// called when the task has started.
-pub async fn submit_and_attach(
-    client: &Client,
-    submitter: &dyn Submitter,
-    job: &mut LocalJob,
-    on_start: impl FnOnce(&LocalJob),
-) -> anyhow::Result<ExitCode> {
-    let name = job.slurm.as_ref().map_or(DEFAULT_NAME, |slurm| slurm.order.name.as_str());
-    job.id.get_or_insert_with(|| job_id_from_name(name));
+pub fn submit_and_attach<'a>(
+    client: &'a Client,
+    submitter: &'a dyn Submitter,
+    job: &'a mut LocalJob,
+    on_start: &'a dyn Fn(&LocalJob),
+) -> LocalBoxFuture<'a, anyhow::Result<ExitCode>> {
+    Box::pin(async move {
+        let name = job.slurm.as_ref().map_or(DEFAULT_NAME, |slurm| slurm.order.name.as_str());
+        job.id.get_or_insert_with(|| job_id_from_name(name));
 
-    let terminal = LocalTerminal::look()?;
-    let size = TerminalSize { rows: terminal.rows, columns: terminal.columns };
-    job.terminal = Some(Terminal { size, term: terminal.term });
+        let terminal = LocalTerminal::look()?;
+        let size = TerminalSize { rows: terminal.rows, columns: terminal.columns };
+        job.terminal = Some(Terminal { size, term: terminal.term });
 
-    let (id, mut interrupts) = match run::submit_and_await_start(client, submitter, job).await? {
-        ControlFlow::Continue(started) => started,
-        ControlFlow::Break(code) => return Ok(code),
-    };
-    on_start(job);
+        let (id, mut interrupts) = match run::submit_and_await_start(client, submitter, job).await?
+        {
+            ControlFlow::Continue(started) => started,
+            ControlFlow::Break(code) => return Ok(code),
+        };
+        on_start(job);
 
-    // As in Slurm, a job from Slurm's commands ends as soon as its terminal closes.
-    let on_hangup = if job.slurm.is_some() { OnHangup::EndsJob } else { OnHangup::KeepsJob };
-    attach_terminal(client, &id, true, on_hangup, &mut interrupts).await
+        // As in Slurm, a job from Slurm's commands ends as soon as its terminal closes.
+        let on_hangup = if job.slurm.is_some() { OnHangup::EndsJob } else { OnHangup::KeepsJob };
+        attach_terminal(client, &id, true, on_hangup, &mut interrupts).await
+    })
 }

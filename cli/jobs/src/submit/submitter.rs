@@ -86,7 +86,16 @@ async fn create(client: &Client, job: &LocalJob) -> anyhow::Result<CreatedJob> {
 }
 
 /// Places and sends a job whose tasks have been read.
-pub async fn submit_tasks(
+pub fn submit_tasks<'a>(
+    client: &'a Client,
+    job: &'a LocalJob,
+    task_set: TasksToSubmit,
+    resumed: Option<ResumedJob>,
+) -> LocalBoxFuture<'a, anyhow::Result<CreatedJob>> {
+    Box::pin(place_and_send(client, job, task_set, resumed))
+}
+
+async fn place_and_send(
     client: &Client,
     job: &LocalJob,
     mut task_set: TasksToSubmit,

@@ -181,8 +181,8 @@ async fn attach(
     let on_granted = |job: &LocalJob| report("Granted", job);
 
     let code = match mode {
-        AttachMode::Terminal => submit_and_attach(client, &PlainJobs, job, on_granted).await?,
-        AttachMode::Command(_) => match run_attached(client, &PlainJobs, job, on_granted).await? {
+        AttachMode::Terminal => submit_and_attach(client, &PlainJobs, job, &on_granted).await?,
+        AttachMode::Command(_) => match run_attached(client, &PlainJobs, job, &on_granted).await? {
             ControlFlow::Continue(task) => {
                 task_exit_code(&task).unwrap_or_else(|error| invocation::finish(Err(error.into())))
             }

@@ -22,7 +22,6 @@ use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::files::result_stamp::Fingerprint;
 use lote_types::spec::stored_job::StoredFolder;
-use serde::de::DeserializeOwned;
 
 const CONCURRENT_PAGES_MAX: usize = 4;
 const CONCURRENT_DELETIONS_MAX: usize = 64;
@@ -35,17 +34,18 @@ pub(super) struct RemoteCluster<'a> {
 
 impl RemoteCluster<'_> {
     /// Posts a [`PlanRequest`]. Returns `None` if the job gets no recipe.
-    async fn post_whole<T: DeserializeOwned>(
+    async fn post_whole<T>(
         &self,
         route: Route<PlanRequest, Option<T>, 0>,
         request: &PlanRequest,
     ) -> anyhow::Result<Option<T>> {
-        let body = serde_json::to_vec(request)?;
+        let post = route.request().creating(&request.submission.id);
+        let body = post.encode(request)?;
         if body.len() > REQUEST_BYTES_MAX {
             return Ok(None);
         }
 
-        let post = route.request().creating(&request.submission.id).encoded_body(body);
+        let post = post.encoded_body(body);
         with_retries(|| self.client.call(post.clone())).await?.read()
     }
 }
@@ -137,9 +137,6 @@ impl StoredJobCluster for RemoteCluster<'_> {
 }
 
 /// Posts a request that changes nothing.
-async fn ask<T: DeserializeOwned>(
-    client: &Client,
-    request: RouteRequest<(), T>,
-) -> anyhow::Result<T> {
+async fn ask<T>(client: &Client, request: RouteRequest<(), T>) -> anyhow::Result<T> {
     with_retries(|| client.ask(request.clone())).await
 }

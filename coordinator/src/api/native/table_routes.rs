@@ -10,7 +10,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, dev, web};
 use futures::future::LocalBoxFuture;
 use lote_api::job_control::submission::Submission;
-use lote_api::routes::{ByteStream, Route, RouteDeclaration, RouteMethod, Vouchable};
+use lote_api::routes::{ByteStream, Route, RouteBody, RouteDeclaration, RouteMethod, Vouchable};
 use serde::Serialize;
 use serde_json::Value;
 use std::marker::PhantomData;
@@ -18,7 +18,7 @@ use std::rc::Rc;
 
 pub trait TableRoutes {
     /// Registers a route's handler, together with the rule for who may call it.
-    fn serve<B, A, const N: usize, F, Args, T, E>(
+    fn serve<B: RouteBody, A, const N: usize, F, Args, T, E>(
         &mut self,
         route: Route<B, A, N>,
         rule: RouteAccess,
@@ -35,7 +35,7 @@ type PendingResponse = LocalBoxFuture<'static, HttpResponse>;
 type UntypedHandler = Rc<dyn Fn(HttpRequest, dev::Payload) -> PendingResponse>;
 
 impl TableRoutes for web::ServiceConfig {
-    fn serve<B, A, const N: usize, F, Args, T, E>(
+    fn serve<B: RouteBody, A, const N: usize, F, Args, T, E>(
         &mut self,
         route: Route<B, A, N>,
         rule: RouteAccess,

@@ -4,7 +4,8 @@
 //! The coordinator's access rules read a parameter named `{job}` as the id of an existing job.
 
 use super::{
-    ByteStream, Repetition, Route, RouteDeclaration, RouteMethod, Vouchable, count_parameters,
+    ByteStream, Repetition, Route, RouteBody, RouteDeclaration, RouteMethod, Vouchable,
+    count_parameters,
 };
 use crate::access::accounts::{
     AccessTokenRequest, AccessTokens, AccountKeys, AccountList, AccountSettings, CallerIdentity,
@@ -69,6 +70,7 @@ use crate::task_details::task_waits::{WaitReport, WaitVerdict};
 use lote_types::model::files::result_stamp::Fingerprint;
 use lote_types::protocol::folder::Delivery;
 use lote_types::spec::{PoolRulesPatch, StartChange, StartConditions};
+use serde::Deserialize;
 use serde_json::Value;
 
 macro_rules! routes {
@@ -78,8 +80,23 @@ macro_rules! routes {
     )*) => {
         $(
             $(#[$doc])*
-            pub const $name: Route<$body, $answer, { count_parameters($path) }> =
-                Route::new(RouteMethod::$method, $path, Repetition::$repetition);
+            pub const $name: Route<$body, $answer, { count_parameters($path) }> = {
+                // Unlike closures, these functions are compiled only in this crate.
+                fn encoder(body: &<$body as RouteBody>::Content) -> serde_json::Result<String> {
+                    serde_json::to_string(body)
+                }
+
+                fn decoder(json: &Value) -> serde_json::Result<$answer> {
+                    Deserialize::deserialize(json)
+                }
+
+                let declaration = RouteDeclaration {
+                    method: RouteMethod::$method,
+                    path: $path,
+                    repetition: Repetition::$repetition,
+                };
+                Route { declaration, encoder, decoder }
+            };
         )*
 
         /// Every route, with its name.

@@ -2,6 +2,7 @@
 
 use crate::local_pool;
 use anyhow::{Context, bail};
+use futures::future::LocalBoxFuture;
 use lote_api::capacity::azure_pool;
 use lote_api::cluster::status::HostStatusReport;
 use lote_api::errors::Code;
@@ -23,39 +24,44 @@ const POLLS_MAX: u32 = 40;
 
 /// Fetches the default pool. If a cluster started by `lote up` has no pools, creates a pool with
 /// all cores.
-pub async fn find_or_create(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
-    let mut existing: Vec<WithJson<BatchPool>> =
-        client.fetch_list("/pools", usize::MAX).await.context("could not list the pools")?;
-    existing.retain(|pool| pool.state != PoolState::Deleting);
+pub fn find_or_create<'a>(
+    client: &'a Client,
+    data_dir: &'a Path,
+) -> LocalBoxFuture<'a, anyhow::Result<Value>> {
+    Box::pin(async move {
+        let mut existing: Vec<WithJson<BatchPool>> =
+            client.fetch_list("/pools", usize::MAX).await.context("could not list the pools")?;
+        existing.retain(|pool| pool.state != PoolState::Deleting);
 
-    match existing.len() {
-        1 => Ok(existing.remove(0).json),
-        0 if data_dir::is_embedded_cluster(data_dir) => {
-            let is_joinable = data_dir.join(data_dir::JOINABLE_FILE).try_exists()?;
-            let is_personal = personal_queue::is_personal(data_dir);
-            let pool = create_first_pool(client, is_joinable || is_personal).await?;
-            if is_personal {
-                make_first_pool_default(client).await?;
+        match existing.len() {
+            1 => Ok(existing.remove(0).json),
+            0 if data_dir::is_embedded_cluster(data_dir) => {
+                let is_joinable = data_dir.join(data_dir::JOINABLE_FILE).try_exists()?;
+                let is_personal = personal_queue::is_personal(data_dir);
+                let pool = create_first_pool(client, is_joinable || is_personal).await?;
+                if is_personal {
+                    make_first_pool_default(client).await?;
+                }
+                Ok(pool)
             }
-            Ok(pool)
+            0 => bail!(
+                "there is no pool; `lote pool create main --machines --wait` creates one from all \
+                 machines"
+            ),
+            _ => {
+                let views = client
+                    .ask(routes::LIST_POOL_RULES)
+                    .await
+                    .context("could not look up the default pool")?;
+                let default = views.iter().find(|view| view.is_default);
+                let default_pool = default
+                    .and_then(|default| existing.into_iter().find(|pool| pool.id == default.pool));
+                default_pool.map(|pool| pool.json).context(
+                    "the pools have just changed; try again, or specify a pool with --pool",
+                )
+            }
         }
-        0 => bail!(
-            "there is no pool; `lote pool create main --machines --wait` creates one from all \
-             machines"
-        ),
-        _ => {
-            let views = client
-                .ask(routes::LIST_POOL_RULES)
-                .await
-                .context("could not look up the default pool")?;
-            let default = views.iter().find(|view| view.is_default);
-            let default_pool = default
-                .and_then(|default| existing.into_iter().find(|pool| pool.id == default.pool));
-            default_pool
-                .map(|pool| pool.json)
-                .context("the pools have just changed; try again, or specify a pool with --pool")
-        }
-    }
+    })
 }
 
 async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Value> {

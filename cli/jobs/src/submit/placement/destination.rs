@@ -5,6 +5,7 @@ use crate::submit::LocalJob;
 use crate::submit::options::place_options::PlaceArguments;
 use crate::submit::options::remote_option;
 use anyhow::{Context, ensure};
+use futures::future::LocalBoxFuture;
 use lote_client::batch_types::{self, BatchPool};
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_client::local_cluster::personal_queue;
@@ -54,7 +55,15 @@ impl SubmitDestination {
         Ok(destination)
     }
 
-    pub async fn find(
+    pub fn find<'a>(
+        client: &'a Client,
+        job: &'a LocalJob,
+        remotes: Option<RemoteChoice>,
+    ) -> LocalBoxFuture<'a, anyhow::Result<SubmitDestination>> {
+        Box::pin(Self::look_up(client, job, remotes))
+    }
+
+    async fn look_up(
         client: &Client,
         job: &LocalJob,
         remotes: Option<RemoteChoice>,
