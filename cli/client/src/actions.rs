@@ -1,14 +1,13 @@
 //! Lets commands take the steps that they share with the console's buttons.
 
 use crate::jobs::latest_runs;
-use crate::{Client, encode_segment, known_code};
+use crate::{Client, azure_routes, known_code};
 use lote_api::actions::{ActionTarget, ChangeRequest, NodesOf};
 use lote_api::capacity::pools::{RemovalPreparation, RemovalReadiness};
 use lote_api::errors::Code;
 use lote_api::job_control::retry::JobRuns;
 use lote_api::routes;
 use lote_terminal::note;
-use serde_json::json;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(300);
@@ -21,33 +20,25 @@ impl ActionTarget for Client {
     }
 
     async fn request_change(&self, request: ChangeRequest<'_>) -> anyhow::Result<()> {
-        let run_path = |run: &str| format!("/jobs/{}", encode_segment(run));
-        let pool_path = |pool: &str| format!("/pools/{}", encode_segment(pool));
-        let no_options = json!({});
-
-        match request {
-            ChangeRequest::TerminateRun { run } => {
-                self.post(&format!("{}/terminate", run_path(run)), &no_options).await?;
+        let request = match request {
+            ChangeRequest::TerminateRun { run } => azure_routes::TERMINATE_RUN.at([run]),
+            ChangeRequest::PatchRun { run, patch } => {
+                azure_routes::PATCH_RUN.at([run]).body(patch)?
             }
-            ChangeRequest::PatchRun { run, patch } => self.patch(&run_path(run), patch).await?,
             ChangeRequest::TerminateTask { run, task } => {
-                let path = format!("{}/tasks/{}/terminate", run_path(run), encode_segment(task));
-                self.post(&path, &no_options).await?;
+                azure_routes::TERMINATE_TASK.at([run, task])
             }
             ChangeRequest::ResizePool { pool, sizes } => {
-                self.post(&format!("{}/resize", pool_path(pool)), sizes).await?;
+                azure_routes::RESIZE_POOL.at([pool]).body(sizes)?
             }
-            ChangeRequest::StopResize { pool } => {
-                self.post(&format!("{}/stopresize", pool_path(pool)), &no_options).await?;
-            }
-            ChangeRequest::DeletePool { pool } => {
-                self.delete(&pool_path(pool)).await?;
-            }
+            ChangeRequest::StopResize { pool } => azure_routes::STOP_RESIZE.at([pool]),
+            ChangeRequest::DeletePool { pool } => azure_routes::DELETE_POOL.at([pool]),
             ChangeRequest::ChangeNode { pool, node, change } => {
-                self.call(routes::CHANGE_NODE.at([pool, node]).body(change)?).await?;
+                let request = routes::CHANGE_NODE.at([pool, node]).body(change)?;
+                return self.call(request).await.map(drop);
             }
-        }
-        Ok(())
+        };
+        self.call(request).await.map(drop)
     }
 
     async fn job_runs(&self, job: &str) -> anyhow::Result<JobRuns> {

@@ -211,10 +211,19 @@ pub struct ResourceId {
     pub id: String,
 }
 
+/// One page of a list. `Client::ask_list` fetches all pages.
+#[derive(Debug, Deserialize)]
+pub struct ListPage<T> {
+    #[serde(rename = "value", default = "Vec::new")]
+    pub elements: Vec<T>,
+    #[serde(rename = "odata.nextLink")]
+    pub(crate) next_link: Option<String>,
+}
+
 /// A typed answer with all of its JSON, which is what `--output json` prints.
 #[derive(Debug, Clone, Default)]
 pub struct WithJson<T> {
-    typed: T,
+    pub(crate) typed: T,
     pub json: Value,
 }
 

@@ -1,7 +1,8 @@
-//! Calls the routes of [`lote_api::routes`].
+//! Calls the routes of [`lote_api::routes`] and [`crate::azure_routes`].
 
+use crate::batch_types::{ListPage, WithJson};
 use crate::connection::coordinator_failover::ResendPolicy;
-use crate::{Client, name_new_resource, unreadable};
+use crate::{Client, name_new_resource, parse_json, path_and_query, unreadable};
 use futures::future::BoxFuture;
 use lote_api::routes::{Decoder, EncodedRequest, Repetition, RouteMethod, RouteRequest};
 use reqwest::Method;
@@ -21,8 +22,8 @@ struct RawAnswer {
 }
 
 impl Client {
-    /// Sends a request to one of Lote's own routes. If its coordinator fails, the request is sent
-    /// to another one only if the route may be repeated.
+    /// Sends a request to a route. If its coordinator fails, the request is sent to another one
+    /// only if the route may be repeated.
     pub async fn call<A>(
         &self,
         request: impl Into<RouteRequest<(), A>>,
@@ -51,6 +52,47 @@ impl Client {
         decoder(&self.get_patiently(&path).await?).map_err(|error| unreadable(&path, error))
     }
 
+    /// Fetches up to `limit` elements of a list of the Batch API, page by page.
+    pub async fn ask_list<T>(
+        &self,
+        request: impl Into<RouteRequest<(), ListPage<T>>>,
+        limit: usize,
+    ) -> anyhow::Result<Vec<T>> {
+        self.collect_pages(request.into(), limit, |typed, _| typed).await
+    }
+
+    /// Like [`Client::ask_list`], for all elements with their JSON.
+    pub async fn ask_list_with_json<T>(
+        &self,
+        request: impl Into<RouteRequest<(), ListPage<T>>>,
+    ) -> anyhow::Result<Vec<WithJson<T>>> {
+        self.collect_pages(request.into(), usize::MAX, |typed, json| WithJson { typed, json }).await
+    }
+
+    async fn collect_pages<T, E>(
+        &self,
+        request: RouteRequest<(), ListPage<T>>,
+        limit: usize,
+        make_element: fn(T, Value) -> E,
+    ) -> anyhow::Result<Vec<E>> {
+        let decoder = request.decoder();
+        let mut all = Vec::new();
+        let mut next = Some(request.into_encoded().path);
+        while let Some(path) = next.filter(|_| all.len() < limit) {
+            let mut json = parse_json(&self.get_body(&path).await?)?;
+            let page = decoder(&json).map_err(|error| unreadable(&path, error))?;
+
+            let raw_elements = json.get_mut("value").and_then(Value::as_array_mut);
+            for (typed, raw) in page.elements.into_iter().zip(raw_elements.into_iter().flatten()) {
+                all.push(make_element(typed, raw.take()));
+            }
+            next = page.next_link.as_deref().map(path_and_query).transpose()?;
+        }
+
+        all.truncate(limit);
+        Ok(all)
+    }
+
     fn send_encoded(&self, request: EncodedRequest) -> BoxFuture<'_, anyhow::Result<RawAnswer>> {
         Box::pin(async move {
             let EncodedRequest { method, path, body, repetition, new_id, .. } = request;
@@ -58,6 +100,7 @@ impl Client {
                 RouteMethod::Get => Method::GET,
                 RouteMethod::Post => Method::POST,
                 RouteMethod::Put => Method::PUT,
+                RouteMethod::Patch => Method::PATCH,
                 RouteMethod::Delete => Method::DELETE,
             };
             let resend = match repetition {
@@ -80,6 +123,11 @@ impl<A> Answer<A> {
 
     pub fn read(&self) -> anyhow::Result<A> {
         self.raw.explain((self.decoder)(&self.raw.json()?))
+    }
+
+    pub fn read_with_json(&self) -> anyhow::Result<WithJson<A>> {
+        let json = self.raw.json()?;
+        Ok(WithJson { typed: self.raw.explain((self.decoder)(&json))?, json })
     }
 }
 

@@ -13,6 +13,7 @@
 
 mod actions;
 pub mod async_runtime;
+pub mod azure_routes;
 pub mod batch_types;
 mod blobs;
 mod call;
@@ -41,6 +42,7 @@ use connection::coordinator_failover::{CoordinatorSelector, CoordinatorTimeout, 
 use connection::retry_policy::RetryPolicy;
 use lote_api::access::credentials::sign;
 use lote_api::errors::Code;
+use lote_api::routes::FileRequest;
 pub use lote_api::routes::encode_segment;
 use lote_terminal::note;
 use reporting::api_error::{ApiError, ErrorBody};
@@ -107,14 +109,14 @@ struct StreamingResponse {
 }
 
 /// One page of a list of the Batch API.
-struct ListPage {
+struct UntypedPage {
     elements: Vec<Value>,
     /// The path of the next page.
     next: Option<String>,
 }
 
-impl ListPage {
-    fn parse(path: &str, body: &[u8]) -> anyhow::Result<ListPage> {
+impl UntypedPage {
+    fn parse(path: &str, body: &[u8]) -> anyhow::Result<UntypedPage> {
         let mut page = parse_json(body)?;
         let next = page["odata.nextLink"].as_str().map(path_and_query).transpose()?;
         let elements = match page.as_object_mut().map(|page| page.remove("value")) {
@@ -122,7 +124,7 @@ impl ListPage {
             Some(None) => Vec::new(),
             _ => bail!("could not read the response from {path}: it is not a list"),
         };
-        Ok(ListPage { elements, next })
+        Ok(UntypedPage { elements, next })
     }
 }
 
@@ -312,7 +314,7 @@ impl Client {
     }
 
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
-        parse_json(&self.get_bytes(path).await?)
+        parse_json(&self.get_body(path).await?)
     }
 
     /// Fetches a typed answer.
@@ -328,7 +330,7 @@ impl Client {
             let mut retries = policy.start();
             let mut is_reported = false;
             loop {
-                let error = match self.get_bytes(path).await {
+                let error = match self.get_body(path).await {
                     Ok(bytes) => {
                         if is_reported {
                             note!("the cluster is reachable again");
@@ -373,7 +375,7 @@ impl Client {
         let mut all = Vec::new();
         let mut next = Some(path.to_owned());
         while let Some(path) = next.filter(|_| all.len() < limit) {
-            let page = ListPage::parse(&path, &self.get_bytes(&path).await?)?;
+            let page = UntypedPage::parse(&path, &self.get_body(&path).await?)?;
             for element in page.elements {
                 all.push(T::from_json(element).map_err(|error| unreadable(&path, error))?);
             }
@@ -388,7 +390,7 @@ impl Client {
     /// transfer resumes at that offset.
     pub async fn get_after(
         &self,
-        path: &str,
+        file: &FileRequest,
         offset: &mut u64,
         out: &mut impl Write,
     ) -> anyhow::Result<()> {
@@ -397,7 +399,7 @@ impl Client {
         loop {
             let start = *offset;
             let mut response = match self
-                .open_download(path, (start > 0).then(|| format!("bytes={start}-")))
+                .open_download(file, (start > 0).then(|| format!("bytes={start}-")))
                 .await
             {
                 // The connection broke after the last byte, so the download is complete.
@@ -427,8 +429,8 @@ impl Client {
     }
 
     /// Returns at most the last `length` bytes of a task's file.
-    pub async fn get_end(&self, path: &str, length: usize) -> anyhow::Result<Vec<u8>> {
-        let mut response = self.open_download(path, Some(format!("bytes=-{length}"))).await?;
+    pub async fn get_end(&self, file: &FileRequest, length: usize) -> anyhow::Result<Vec<u8>> {
+        let mut response = self.open_download(file, Some(format!("bytes=-{length}"))).await?;
         let mut end = Vec::new();
         while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
             end.extend_from_slice(&chunk);
@@ -437,55 +439,27 @@ impl Client {
         Ok(end)
     }
 
-    pub async fn get_bytes(&self, path: &str) -> anyhow::Result<Vec<u8>> {
+    /// Fetches a whole file.
+    pub async fn get_bytes(&self, file: &FileRequest) -> anyhow::Result<Vec<u8>> {
+        self.get_body(&file.encoded().path).await
+    }
+
+    async fn get_body(&self, path: &str) -> anyhow::Result<Vec<u8>> {
         self.batch_request(Method::GET, path, None, ResendPolicy::Safe).await
     }
 
     /// Saves the response in a file that only its owner can read, and syncs the file to disk.
-    pub async fn get_to_file(&self, path: &str, file: &Path) -> anyhow::Result<()> {
-        let mut response = self.open_download(path, None).await?;
-        let context = || format!("could not write {}", file.display());
+    pub async fn get_to_file(&self, file: &FileRequest, target: &Path) -> anyhow::Result<()> {
+        let mut response = self.open_download(file, None).await?;
+        let context = || format!("could not write {}", target.display());
         let mut out = std::fs::OpenOptions::new();
         let mut out =
-            out.write(true).create_new(true).mode(0o600).open(file).with_context(context)?;
+            out.write(true).create_new(true).mode(0o600).open(target).with_context(context)?;
 
         while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
             out.write_all(&chunk).with_context(context)?;
         }
         out.sync_all().with_context(context)
-    }
-
-    pub async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Vec<u8>> {
-        self.create(path, body, body["id"].as_str().unwrap_or_default()).await
-    }
-
-    /// Like [`Client::post`], for a request that creates the resource `id`. Errors name that id.
-    pub async fn create(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
-        let body = Some(encode_json(body));
-        let response = self.batch_request(Method::POST, path, body, ResendPolicy::Never).await;
-        response.map_err(|error| name_new_resource(error, id))
-    }
-
-    /// Like [`Client::post`], for an idempotent request: a duplicate changes nothing, however late
-    /// it arrives.
-    pub async fn post_repeatable(&self, path: &str, body: &Value) -> anyhow::Result<Vec<u8>> {
-        self.batch_request(Method::POST, path, Some(encode_json(body)), ResendPolicy::Safe).await
-    }
-
-    pub async fn patch(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.batch_request(Method::PATCH, path, Some(encode_json(body)), ResendPolicy::Never)
-            .await
-            .map(drop)
-    }
-
-    pub async fn put(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.batch_request(Method::PUT, path, Some(encode_json(body)), ResendPolicy::Never)
-            .await
-            .map(drop)
-    }
-
-    pub async fn delete(&self, path: &str) -> anyhow::Result<Vec<u8>> {
-        self.batch_request(Method::DELETE, path, None, ResendPolicy::Never).await
     }
 
     /// Makes a signed Batch call. `path` starts with `/` and may have a query. This function
@@ -518,10 +492,11 @@ impl Client {
     /// Begins to read a file, or a part of it.
     fn open_download<'a>(
         &'a self,
-        path: &'a str,
+        file: &'a FileRequest,
         range: Option<String>,
     ) -> BoxFuture<'a, anyhow::Result<StreamingResponse>> {
         Box::pin(async move {
+            let path = file.encoded().path.as_str();
             let range = &range;
             let call = |coordinator: CoordinatorUrls| async move {
                 let response = send(
@@ -678,10 +653,6 @@ async fn with_response_timeout<T>(
     let timed_out =
         |_| CoordinatorTimeout { endpoint: endpoints.batch.clone(), is_replaced: false };
     timeout(RESPONSE_TIMEOUT, work).await.map_err(timed_out)?
-}
-
-fn encode_json(json: &Value) -> Vec<u8> {
-    json.to_string().into_bytes()
 }
 
 fn parse_json(body: &[u8]) -> anyhow::Result<Value> {

@@ -11,7 +11,7 @@ use lote_api::file_storage::applications::{
 use lote_api::routes;
 use lote_client::batch_types::{BatchPool, PackageName};
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::{Client, error_status, has_code};
+use lote_client::{Client, azure_routes, error_status, has_code};
 use lote_terminal::note;
 use lote_terminal::output::{one_line, print_result, table};
 use lote_types::model::files::application::{APPLICATIONS_CONTAINER, blob_name};
@@ -234,7 +234,7 @@ async fn delete_package(
     version: &PackageVersion,
 ) -> anyhow::Result<()> {
     let list = client.ask(routes::LIST_APPLICATIONS).await?;
-    let pools: Vec<BatchPool> = client.fetch_list("/pools", usize::MAX).await?;
+    let pools = client.ask_list(azure_routes::LIST_POOLS, usize::MAX).await?;
     let application = find_application(&list, name);
 
     let deleted = client.call(routes::DELETE_PACKAGE.at([name.as_str(), version.as_str()])).await;

@@ -23,7 +23,7 @@ use cancel_delete_hold::JobAction;
 use lote_client::batch_types::{BatchFile, WithJson};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{latest_runs, reference};
-use lote_client::{Client, encode_segment};
+use lote_client::{Client, azure_routes};
 use lote_files::sent_files::collect;
 use lote_jobs::follow::failures;
 use lote_jobs::submit::{self, SubmitArguments};
@@ -210,12 +210,8 @@ async fn list_task_files(common: &ClientOptions, job: &str, task: &str) -> anyho
     let job = reference::resolve_lenient(&client, job).await?;
     let job = latest_runs::find_latest_run(&client, &job, task).await?;
 
-    let path = format!(
-        "/jobs/{}/tasks/{}/files?recursive=true",
-        encode_segment(&job),
-        encode_segment(task)
-    );
-    let mut files: Vec<WithJson<BatchFile>> = client.fetch_list(&path, usize::MAX).await?;
+    let mut files =
+        client.ask_list_with_json(azure_routes::LIST_TASK_FILES.at([&job, task])).await?;
     files.retain(|file| !file.is_directory);
 
     let row = |file: &WithJson<BatchFile>| {

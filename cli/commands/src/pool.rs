@@ -17,7 +17,7 @@ use lote_client::batch_types::{self, BatchFailure, BatchNode, BatchPool, WithJso
 use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::local_cluster::{data_dir, personal_queue};
 use lote_client::reporting::hints;
-use lote_client::{Client, encode_segment, error_status};
+use lote_client::{Client, azure_routes, error_status};
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
 use lote_terminal::output::{self, OutputFormat, one_line, or_dash, print_result};
 use lote_terminal::{note, outln};
@@ -310,14 +310,14 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
 
     let client = client(&arguments.common)?;
     if arguments.os.is_some() {
-        client.post(&azure_pool::creation_path(NAMED_SYSTEM), &pool).await?;
+        client.call(azure_routes::create_pool(&pool, NAMED_SYSTEM)?).await?;
         let details = fetch_details(&client, &arguments.pool).await?;
         if let Some(PoolShortfall::NoImage(reason)) = details.shortfall() {
             ensure!(!arguments.wait, "the pool `{}` was created, but {reason}", arguments.pool);
             note!("{reason}");
         }
     } else {
-        client.post(&azure_pool::creation_path(MACHINE_SYSTEM), &pool).await?;
+        client.call(azure_routes::create_pool(&pool, MACHINE_SYSTEM)?).await?;
     }
 
     arguments.setup.warn_about_formula();
@@ -418,7 +418,7 @@ async fn report_or_wait(
 }
 
 async fn fetch_pool(client: &Client, pool: &str) -> anyhow::Result<WithJson<BatchPool>> {
-    client.fetch(&format!("/pools/{}", encode_segment(pool))).await
+    client.call(azure_routes::POOL.at([pool])).await?.read_with_json()
 }
 
 async fn fetch_details(client: &Client, pool: &str) -> anyhow::Result<PoolDetails> {
@@ -428,7 +428,7 @@ async fn fetch_details(client: &Client, pool: &str) -> anyhow::Result<PoolDetail
 /// Fails if a queue's only machine has no room for the pool's missing nodes, and no other pool is
 /// going to release any.
 async fn check_room(client: &Client, pool: &str) -> anyhow::Result<()> {
-    let pools: Vec<BatchPool> = client.fetch_list("/pools", usize::MAX).await?;
+    let pools = client.ask_list(azure_routes::LIST_POOLS, usize::MAX).await?;
     let mut others = pools.iter().filter(|other| !other.id.eq_ignore_ascii_case(pool));
     if others.any(may_release_nodes) {
         return Ok(());
@@ -495,9 +495,8 @@ fn describe_node_failure(node: &BatchNode) -> String {
 async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
     use NodeState::{Creating, Rebooting, Reimaging, Starting, WaitingForStartTask};
 
-    let path = format!("/pools/{}/nodes", encode_segment(pool));
     loop {
-        let nodes: Vec<BatchNode> = client.fetch_list(&path, usize::MAX).await?;
+        let nodes = client.ask_list(azure_routes::LIST_NODES.at([pool]), usize::MAX).await?;
         let find_in = |states: &[NodeState]| {
             nodes.iter().find(|node| states.iter().any(|state| node.state == *state))
         };
@@ -523,8 +522,10 @@ async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let client = client(common)?;
-    let pools: Vec<WithJson<BatchPool>> =
-        client.fetch_list("/pools", usize::MAX).await.context("could not list pools")?;
+    let pools = client
+        .ask_list_with_json(azure_routes::LIST_POOLS)
+        .await
+        .context("could not list pools")?;
 
     let mut inspected = Vec::new();
     if common.output == OutputFormat::Text {

@@ -5,9 +5,10 @@ use anyhow::{Context, ensure};
 use lote_api::job_control::schedule::{ScheduleSubmission, ScheduleTimes};
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_status::job_views::JobStatus;
-use lote_client::batch_types::{BatchJob, BatchSchedule, WithJson, add_members};
+use lote_api::routes::Route;
+use lote_client::batch_types::{BatchSchedule, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
-use lote_client::{Client, encode_segment};
+use lote_client::{Client, azure_routes};
 use lote_jobs::local_time;
 use lote_jobs::submit::{self, SubmitArguments};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
@@ -134,7 +135,7 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
             ScheduleCommand::Show(arguments) => self::show_schedule(&arguments).await?,
             ScheduleCommand::Change { schedule, times, common } => {
                 let client = client(&common)?;
-                let current: BatchSchedule = client.fetch(&schedule_path(&schedule)).await?;
+                let current = client.ask(azure_routes::SCHEDULE.at([&schedule])).await?;
                 let mut settings = current.schedule.json.clone();
                 times.apply(&mut settings);
                 ensure!(
@@ -142,30 +143,25 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
                     "nothing to change: give --every, --start-after, --end or --window"
                 );
 
-                client.patch(&schedule_path(&schedule), &json!({ "schedule": settings })).await?;
+                let patch = json!({ "schedule": settings });
+                client.call(azure_routes::PATCH_SCHEDULE.at([&schedule]).body(&patch)?).await?;
                 report_next_job(&client, &schedule, common.output).await?;
             }
             ScheduleCommand::Disable(arguments) => {
                 let text =
                     "is disabled and will not create jobs until you run `lote schedule enable`";
-                arguments.send_action("disable", "disabled", text).await?;
+                arguments.send_action(azure_routes::DISABLE_SCHEDULE, "disabled", text).await?;
             }
             ScheduleCommand::Enable(arguments) => {
-                arguments
-                    .send_action("enable", "enabled", "is enabled and will create jobs again")
-                    .await?
+                let text = "is enabled and will create jobs again";
+                arguments.send_action(azure_routes::ENABLE_SCHEDULE, "enabled", text).await?;
             }
             ScheduleCommand::End(arguments) => {
-                arguments
-                    .send_action(
-                        "terminate",
-                        "ended",
-                        "is being ended, and its running job is being cancelled",
-                    )
-                    .await?
+                let text = "is being ended, and its running job is being cancelled";
+                arguments.send_action(azure_routes::TERMINATE_SCHEDULE, "ended", text).await?;
             }
             ScheduleCommand::Delete(ScheduleIdArguments { schedule, common }) => {
-                client(&common)?.delete(&schedule_path(&schedule)).await?;
+                client(&common)?.call(azure_routes::DELETE_SCHEDULE.at([&schedule])).await?;
 
                 let text = format!("schedule {schedule} is being removed with its jobs");
                 output::print_result(common.output, &json!({ "deleting": schedule }), &text)?;
@@ -176,14 +172,15 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
     })?
 }
 
-fn schedule_path(schedule: &str) -> String {
-    format!("/jobschedules/{}", encode_segment(schedule))
-}
-
 impl ScheduleIdArguments {
-    async fn send_action(&self, verb: &str, json_key: &str, outcome: &str) -> anyhow::Result<()> {
+    async fn send_action(
+        &self,
+        route: Route<(), (), 1>,
+        json_key: &str,
+        outcome: &str,
+    ) -> anyhow::Result<()> {
         let ScheduleIdArguments { schedule, common } = self;
-        client(common)?.post(&format!("{}/{verb}", schedule_path(schedule)), &json!({})).await?;
+        client(common)?.call(route.at([schedule])).await?;
         output::print_result(
             common.output,
             &json!({ json_key: schedule }),
@@ -226,7 +223,7 @@ async fn report_next_job(
     schedule: &str,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    let details: WithJson<BatchSchedule> = client.fetch(&schedule_path(schedule)).await?;
+    let details = client.call(azure_routes::SCHEDULE.at([schedule])).await?.read_with_json()?;
     let latest = latest_job(&details)
         .map(|job| format!("; `lote logs {job}` shows the output of its latest job"))
         .unwrap_or_default();
@@ -244,8 +241,8 @@ fn latest_job(schedule: &BatchSchedule) -> Option<String> {
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let client = client(common)?;
-    let schedules: Vec<WithJson<BatchSchedule>> =
-        client.fetch_list("/jobschedules", usize::MAX).await.context("could not list schedules")?;
+    let listed = client.ask_list_with_json(azure_routes::LIST_SCHEDULES).await;
+    let schedules = listed.context("could not list schedules")?;
     output::print_list(common.output, "schedules", &schedules, &COLUMNS, row)?;
 
     if common.output == OutputFormat::Text {
@@ -299,9 +296,9 @@ async fn show_schedule(
     ScheduleIdArguments { schedule, common }: &ScheduleIdArguments,
 ) -> anyhow::Result<()> {
     let client = client(common)?;
-    let path = schedule_path(schedule);
-    let mut details: WithJson<BatchSchedule> = client.fetch(&path).await?;
-    let jobs: Vec<BatchJob> = client.fetch_list(&format!("{path}/jobs"), usize::MAX).await?;
+    let mut details = client.call(azure_routes::SCHEDULE.at([schedule])).await?.read_with_json()?;
+    let jobs =
+        client.ask_list(azure_routes::LIST_SCHEDULED_JOBS.at([schedule]), usize::MAX).await?;
     let ids: Vec<String> = jobs.iter().map(|job| job.id.clone()).collect();
     if common.output == OutputFormat::Json {
         add_members(&mut details.json, json!({ "jobs": ids }));

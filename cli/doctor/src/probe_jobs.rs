@@ -16,7 +16,7 @@ use lote_client::batch_types::{BatchTask, TaskExecution};
 use lote_client::connection::outage_retry;
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_client::reporting::api_error;
-use lote_client::{Client, has_code, is_transient};
+use lote_client::{Client, azure_routes, has_code, is_transient};
 use lote_jobs::submit::send;
 use lote_terminal::note;
 use lote_types::model::{
@@ -304,11 +304,13 @@ impl ProbeRunner {
     /// Deletes the job, and waits until its resources are free.
     pub async fn delete(&self, job: &ProbeJob) {
         let path = job.path();
+        let delete = azure_routes::DELETE_RUN.at([&job.submission.id]);
         let deletion = async {
-            let mut response = outage_retry::with_retries(|| self.client.delete(&path)).await;
+            let mut response =
+                outage_retry::with_retries(|| self.client.call(delete.clone())).await.map(drop);
             while response.is_ok() {
                 sleep(FIRST_POLL_INTERVAL).await;
-                response = self.client.get_bytes(&path).await;
+                response = self.client.get(&path).await.map(drop);
             }
             response.is_err_and(|error| has_code(&error, Code::JobNotFound))
         };
@@ -357,10 +359,10 @@ impl ProbeRunner {
     }
 
     async fn read_task_file(&self, job: &ProbeJob, file: &str) -> anyhow::Result<String> {
-        let path = format!("{}/tasks/{TASK_ID}/files/{file}", job.path());
+        let file = azure_routes::TASK_FILE.at([&job.submission.id, TASK_ID, file]);
         let mut buffer = vec![0; OUTPUT_BYTES_MAX];
         let mut length = 0;
-        self.client.get_after(&path, &mut length, &mut buffer.as_mut_slice()).await?;
+        self.client.get_after(&file, &mut length, &mut buffer.as_mut_slice()).await?;
         buffer.truncate(usize::try_from(length)?);
         Ok(String::from_utf8_lossy(&buffer).into_owned())
     }

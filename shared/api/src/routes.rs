@@ -8,8 +8,8 @@
 //! client.ask(routes::SIGNAL_TASK.at([job, task]).body(&signal)?).await?.is_sent
 //! ```
 //! A generic function is compiled again in every crate that calls it. So requests are sent as an
-//! [`EncodedRequest`], which has no types, and each route points to two plain functions of this
-//! crate, which encode its body and decode its answer.
+//! [`EncodedRequest`], which has no types, and each route points to two plain functions, which
+//! encode its body and decode its answer.
 
 mod table;
 
@@ -20,6 +20,35 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::fmt::Display;
 use std::marker::PhantomData;
+
+/// Declares a constant [`Route`] for each line of a table.
+#[macro_export]
+macro_rules! declare_routes {
+    ($(
+        $(#[$doc:meta])*
+        $name:ident: $method:ident $path:literal, $body:ty => $answer:ty, $repetition:ident;
+    )*) => {$(
+        $(#[$doc])*
+        pub const $name: $crate::routes::Route<
+            $body,
+            $answer,
+            { $crate::routes::count_parameters($path) },
+        > = {
+            use $crate::routes::{Repetition, Route, RouteBody, RouteMethod};
+
+            // Unlike closures, these functions are compiled only in the crate of the table.
+            fn encoder(body: &<$body as RouteBody>::Content) -> serde_json::Result<String> {
+                serde_json::to_string(body)
+            }
+
+            fn decoder(json: &serde_json::Value) -> serde_json::Result<$answer> {
+                serde::Deserialize::deserialize(json)
+            }
+
+            Route::new(RouteMethod::$method, $path, Repetition::$repetition, encoder, decoder)
+        };
+    )*};
+}
 
 /// A route whose request has the body `B`, whose answer is `A`, and whose path has `N` parameters.
 /// `B` is `()` if there is no body.
@@ -64,6 +93,7 @@ pub enum RouteMethod {
     Get,
     Post,
     Put,
+    Patch,
     Delete,
 }
 
@@ -90,6 +120,9 @@ pub struct RouteRequest<B: RouteBody, A> {
     decoder: Decoder<A>,
 }
 
+/// The request for a file.
+pub type FileRequest = RouteRequest<(), ByteStream>;
+
 /// A request without its types.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -104,6 +137,18 @@ pub struct EncodedRequest {
 }
 
 impl<B: RouteBody, A, const N: usize> Route<B, A, N> {
+    /// Only for [`declare_routes`](crate::declare_routes).
+    #[doc(hidden)]
+    pub const fn new(
+        method: RouteMethod,
+        path: &'static str,
+        repetition: Repetition,
+        encoder: Encoder<B::Content>,
+        decoder: Decoder<A>,
+    ) -> Self {
+        Route { declaration: RouteDeclaration { method, path, repetition }, encoder, decoder }
+    }
+
     /// Begins a request. The path's parameters are given in order, and are not encoded yet.
     pub fn at(self, parameters: [&str; N]) -> RouteRequest<B, A> {
         let encoded = self.declaration.request(&parameters);
@@ -190,6 +235,10 @@ impl<B: RouteBody, A> RouteRequest<B, A> {
         self.decoder
     }
 
+    pub fn encoded(&self) -> &EncodedRequest {
+        &self.encoded
+    }
+
     pub fn into_encoded(self) -> EncodedRequest {
         self.encoded
     }
@@ -203,7 +252,7 @@ impl<B: Serialize, A> RouteRequest<B, A> {
 }
 
 impl RouteRequest<(), ByteStream> {
-    /// The path with its query, for the client's methods that download a file or open a WebSocket.
+    /// The path with its query, for opening a WebSocket.
     pub fn path(self) -> String {
         self.encoded.path
     }
@@ -268,7 +317,7 @@ pub fn encode_segment(name: &str) -> String {
 }
 
 /// The number of parameters in a route's path.
-const fn count_parameters(path: &str) -> usize {
+pub const fn count_parameters(path: &str) -> usize {
     let mut rest = path.as_bytes();
     let mut count = 0;
     while let [first, others @ ..] = rest {

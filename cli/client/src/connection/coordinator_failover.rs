@@ -390,6 +390,7 @@ impl CoordinatorSelector {
 #[cfg(test)]
 mod tests {
     use super::{ASSUME_SILENT_FOR, COORDINATOR_TIMEOUT, Instant, sleep};
+    use crate::azure_routes;
     use crate::testing::client_of_all;
     use serde_json::json;
     use std::sync::{Arc, Mutex};
@@ -473,7 +474,7 @@ mod tests {
         let good = Mock::start(|_| Some(OK)).await;
         client_of_all(&[&frozen.endpoint, &good.endpoint])
             .unwrap()
-            .post("/pools", &json!({}))
+            .call(azure_routes::ADD_POOL.body(&json!({})).unwrap())
             .await
             .unwrap();
         assert_eq!([&frozen, &good].map(|mock| mock.got("POST /pools")), [0, 1]);
@@ -485,10 +486,11 @@ mod tests {
             Mock::start(|request| Some(if request.starts_with("GET") { OK } else { "" })).await;
         let good = Mock::start(|_| Some(OK)).await;
         let client = || client_of_all(&[&lossy.endpoint, &good.endpoint]).unwrap();
-        assert!(client().post("/once", &json!({})).await.is_err());
-        assert_eq!([&lossy, &good].map(|mock| mock.got("POST /once")), [1, 0]);
-        client().post_repeatable("/again", &json!({})).await.unwrap();
-        assert_eq!([&lossy, &good].map(|mock| mock.got("POST /again")), [1, 1]);
+        let terminate = |run| azure_routes::TERMINATE_RUN.at([run]);
+        assert!(client().call(terminate("once")).await.is_err());
+        assert_eq!([&lossy, &good].map(|mock| mock.got("POST /jobs/once")), [1, 0]);
+        client().call(terminate("again").repeatable_if(true)).await.unwrap();
+        assert_eq!([&lossy, &good].map(|mock| mock.got("POST /jobs/again")), [1, 1]);
     }
 
     #[tokio::test]
@@ -502,7 +504,8 @@ mod tests {
         let mut length = 0;
         let mut out = Vec::new();
         let client = client_of_all(&[&cut.endpoint, &rest.endpoint]).unwrap();
-        client.get_after("/file", &mut length, &mut out).await.unwrap();
+        let file = azure_routes::TASK_FILE.at(["fit", "1", "stdout.txt"]);
+        client.get_after(&file, &mut length, &mut out).await.unwrap();
         assert_eq!((length, out.as_slice()), (6, &b"abcdef"[..]));
     }
 }

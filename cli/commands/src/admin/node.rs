@@ -4,9 +4,9 @@ use crate::admin::inspect;
 use lote_api::capacity::inspect_pool_and_node::PoolDetails;
 use lote_api::capacity::pools::{AllowReimageRequest, NodeChangeRequest, NodeTaskHandling};
 use lote_api::{actions, routes, wording};
-use lote_client::batch_types::{BatchNode, ResourceId, WithJson};
+use lote_client::batch_types::{BatchNode, WithJson};
 use lote_client::common_options::{ClientOptions, client, plain_sentence};
-use lote_client::{Client, encode_segment};
+use lote_client::{Client, azure_routes};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash, print_result};
 use lote_terminal::{Output, outln};
 use serde_json::json;
@@ -118,13 +118,8 @@ pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
             NodeCommand::Cat { one: target, file } => {
                 let client = client(&target.common)?;
                 let node = resolve_node_id(&client, &target.pool, &target.node).await?;
-                let path = format!(
-                    "/pools/{}/nodes/{}/files/{}",
-                    encode_segment(&target.pool),
-                    encode_segment(&node),
-                    encode_segment(&file)
-                );
-                client.get_after(&path, &mut 0, &mut Output::Stdout).await?;
+                let file = azure_routes::NODE_FILE.at([&target.pool, &node, &file]);
+                client.get_after(&file, &mut 0, &mut Output::Stdout).await?;
             }
             NodeCommand::Disable(NodeActionArguments { target, tasks }) => {
                 let change = NodeChangeRequest::Disable { tasks: tasks.handling() };
@@ -174,8 +169,7 @@ pub(crate) async fn resolve_node_id(
         return Ok(name.to_owned());
     }
 
-    let path = format!("/pools/{}/nodes?$select=id", encode_segment(pool));
-    let nodes: Vec<ResourceId> = client.fetch_list(&path, usize::MAX).await?;
+    let nodes = client.ask_list(azure_routes::LIST_NODE_IDS.at([pool]), usize::MAX).await?;
     let found = nodes.into_iter().map(|node| node.id).find(|id| wording::node(id) == name);
     Ok(found.unwrap_or_else(|| name.to_owned()))
 }
@@ -195,8 +189,7 @@ fn machines_by_node(details: &PoolDetails) -> BTreeMap<String, String> {
 
 async fn list(common: &ClientOptions, pool: &str) -> anyhow::Result<()> {
     let client = client(common)?;
-    let nodes =
-        client.fetch_list(&format!("/pools/{}/nodes", encode_segment(pool)), usize::MAX).await?;
+    let nodes = client.ask_list_with_json(azure_routes::LIST_NODES.at([pool])).await?;
     let details = match common.output {
         OutputFormat::Text => fetch_pool_details(&client, pool).await,
         OutputFormat::Json => PoolDetails::default(),

@@ -15,7 +15,7 @@ use lote_client::jobs::latest_runs::{self, LatestRuns};
 use lote_client::jobs::{labels, reference, start_conditions};
 use lote_client::reporting::api_error;
 use lote_client::reporting::error_report::CodedMessage;
-use lote_client::{Client, encode_segment, has_any_code, known_code};
+use lote_client::{Client, azure_routes, encode_segment, has_any_code, known_code};
 use lote_files::snapshot::cancelled_files;
 use lote_jobs::follow::stored_files;
 use lote_terminal::output::{self, OutputFormat};
@@ -140,9 +140,8 @@ async fn delete_job(client: &Client, job: &str) -> anyhow::Result<()> {
 }
 
 async fn delete_run(client: &Client, run: &str) -> anyhow::Result<()> {
-    let path = format!("/jobs/{}", encode_segment(run));
     let details = lote_client::jobs::details(client, run).await.ok();
-    client.delete(&path).await?;
+    client.call(azure_routes::DELETE_RUN.at([run])).await?;
 
     let needed_by = details.as_ref().map_or(&[][..], |details| &details.needed_by);
     for job in needed_by.iter().take(outcomes::NAMED_DEPENDENTS_MAX) {

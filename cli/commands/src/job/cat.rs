@@ -11,7 +11,7 @@ use lote_api::task_details::task_history::TaskAttempt;
 use lote_client::batch_types::{self, BatchTask, ResourceId};
 use lote_client::common_options::stdout_is_terminal;
 use lote_client::jobs::{latest_runs, reference};
-use lote_client::{Client, encode_segment, has_any_code, has_code};
+use lote_client::{Client, azure_routes, encode_segment, has_any_code, has_code};
 use lote_jobs::follow::task::{FollowedFile, ensure_can_run, stream_output};
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
@@ -168,8 +168,8 @@ impl TaskOutputSource<'_> {
         format!("/jobs/{}/tasks/{}", encode_segment(self.run), encode_segment(self.task))
     }
 
-    fn file_path(&self, name: &str) -> String {
-        format!("{}/files/{}", self.task_path(), encode_segment(name))
+    fn file(&self, name: &str) -> routes::FileRequest {
+        azure_routes::TASK_FILE.at([self.run, self.task, name])
     }
 
     /// The files to print. Errors come last, where a reader looks first.
@@ -186,7 +186,7 @@ impl TaskOutputSource<'_> {
     /// The offset from which a file is printed.
     async fn start_of(&self, client: &Client, name: &str) -> anyhow::Result<u64> {
         let Some(lines) = self.arguments.tail else { return Ok(0) };
-        tail::find_in_file(client, &format!("{}/files", self.task_path()), name, lines).await
+        tail::find_in_file(client, self.run, self.task, name, lines).await
     }
 
     /// Copies what the files hold now, and returns the number of bytes.
@@ -204,9 +204,8 @@ impl TaskOutputSource<'_> {
 
         let mut total = 0;
         for name in self.file_names() {
-            let path =
-                routes::ATTEMPT_LOG.at([self.run, self.task, &number.to_string(), name]).path();
-            let log = client.get_bytes(&path).await?;
+            let file = routes::ATTEMPT_LOG.at([self.run, self.task, &number.to_string(), name]);
+            let log = client.get_bytes(&file).await?;
 
             let log = self.arguments.tail.map_or(&log[..], |lines| tail::last_lines(&log, lines));
             out.write_all(log)?;
@@ -221,7 +220,7 @@ impl TaskOutputSource<'_> {
         for name in self.file_names() {
             let start = self.start_of(client, name).await?;
             let mut offset = start;
-            match client.get_after(&self.file_path(name), &mut offset, out).await {
+            match client.get_after(&self.file(name), &mut offset, out).await {
                 // Nothing follows the offset.
                 Err(error) if has_code(&error, Code::InvalidRange) => {}
                 copied => copied?,
@@ -262,7 +261,7 @@ impl TaskOutputSource<'_> {
                     Err(error) if has_any_code(&error, &NO_FILES_CODES) => 0,
                     start => start?,
                 };
-                files.push(FollowedFile::new(self.file_path(name), writer).starting_at(start));
+                files.push(FollowedFile::new(self.file(name), writer).starting_at(start));
             }
 
             let (completed_task, read_error) = stream_output(client, run, task, &mut files).await?;

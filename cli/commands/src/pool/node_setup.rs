@@ -9,7 +9,7 @@ use lote_api::file_storage::applications::parse_reference;
 use lote_api::wording;
 use lote_client::batch_types::add_members;
 use lote_client::reporting::applied_changes::AppliedChanges;
-use lote_client::{Client, encode_segment, known_code, text_encoding};
+use lote_client::{Client, azure_routes, known_code, text_encoding};
 use lote_terminal::note;
 use lote_types::model::pools::pool::WHOLE_MACHINE;
 use lote_types::model::{AllocationState, NodeState};
@@ -94,7 +94,6 @@ impl NodeSetupOptions {
             );
         }
 
-        let path = format!("/pools/{}", encode_segment(pool));
         let patch = self.patch_for(&current.json)?;
         let options = match (&self.packages[..], &self.start) {
             (_, None) => "--app",
@@ -108,10 +107,11 @@ impl NodeSetupOptions {
                 "metadata": current.metadata,
             });
             add_members(&mut properties, patch);
-            let path = format!("{path}/updateproperties");
-            applied.record(options, client.post(&path, &properties).await)?;
+            let request = azure_routes::REPLACE_POOL_PROPERTIES.at([pool]).body(&properties)?;
+            applied.record(options, client.call(request).await)?;
         } else if !patch.is_null() {
-            applied.record(options, client.patch(&path, &patch).await)?;
+            let request = azure_routes::PATCH_POOL.at([pool]).body(&patch)?;
+            applied.record(options, client.call(request).await)?;
         }
         if self.start.is_some() {
             let has_start_task = self.start_command().is_some();
@@ -121,8 +121,8 @@ impl NodeSetupOptions {
         if let Some(formula) = self.formula() {
             applied.record("--autoscale", set_formula(client, pool, formula).await)?;
         } else if self.autoscale.is_some() {
-            let path = format!("{path}/disableautoscale");
-            applied.record("--autoscale", client.post(&path, &json!({})).await)?;
+            let request = azure_routes::DISABLE_AUTOSCALE.at([pool]);
+            applied.record("--autoscale", client.call(request).await)?;
         }
         Ok(())
     }
@@ -178,8 +178,8 @@ fn formula_request(formula: &str) -> Value {
 }
 
 async fn set_formula(client: &Client, pool: &str, formula: &str) -> anyhow::Result<()> {
-    let path = format!("/pools/{}/enableautoscale", encode_segment(pool));
-    let Err(error) = client.post(&path, &formula_request(formula)).await else { return Ok(()) };
+    let request = azure_routes::ENABLE_AUTOSCALE.at([pool]).body(&formula_request(formula))?;
+    let Err(error) = client.call(request).await else { return Ok(()) };
     match known_code(&error) {
         Some(Code::TooManyEnableAutoScaleRequests) => {
             bail!("--autoscale: a formula can change only once in 30 seconds; try again shortly")
@@ -202,8 +202,8 @@ async fn reboot_failed_nodes(
 
     for node in failed {
         let name = wording::node(&node.node);
-        let path = format!("/pools/{}/nodes/{}/reboot", encode_segment(pool), node.node);
-        client.post(&path, &json!({})).await.with_context(|| format!("could not reboot {name}"))?;
+        let request = azure_routes::REBOOT_NODE.at([pool, &node.node]);
+        client.call(request).await.with_context(|| format!("could not reboot {name}"))?;
         let purpose = if has_start_task { "to run the new" } else { "without a" };
         note!("{name} is rebooting {purpose} start task");
     }

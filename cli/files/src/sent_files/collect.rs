@@ -9,10 +9,10 @@ use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::job_control::submission::NextRun;
 use lote_api::routes;
-use lote_client::batch_types::{BatchFile, BatchJob, BatchTask, WithJson};
+use lote_client::batch_types::{BatchJob, BatchTask, WithJson};
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::reporting::api_error::format_error;
-use lote_client::{Client, encode_path, encode_segment, error_status};
+use lote_client::{Client, azure_routes, encode_segment, error_status};
 use lote_shared::clock;
 use lote_shared::file_pattern::{FilePattern, matches_pattern};
 use lote_terminal::note;
@@ -228,11 +228,9 @@ fn report_missing(mut errors: Vec<anyhow::Error>) -> anyhow::Result<()> {
 
 impl FileCollector<'_> {
     async fn collect_task(&self, task: &str, destination: &Path) -> anyhow::Result<TaskDownloads> {
-        let files =
-            format!("/jobs/{}/tasks/{}/files", encode_segment(self.job), encode_segment(task));
-        let path =
-            format!("{files}?recursive=true&$filter=startswith(name,'{WORKING_DIR_PREFIX}')");
-        let listed: Vec<BatchFile> = self.client.fetch_list(&path, usize::MAX).await?;
+        let files = azure_routes::LIST_TASK_FILES.at([self.job, task]);
+        let working_files = azure_routes::with_name_prefix(files, WORKING_DIR_PREFIX);
+        let listed = self.client.ask_list(working_files, usize::MAX).await?;
 
         let mut downloads = TaskDownloads::default();
         for file in listed.iter().filter(|file| !file.is_directory) {
@@ -249,8 +247,8 @@ impl FileCollector<'_> {
                 Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
             ensure!(is_inside, "`{name}` would be written outside {}", destination.display());
             let target = destination.join(name);
-            let url = format!("{files}/{WORKING_DIR_PREFIX}{}", encode_path(name));
-            match self.download_file(&url, name, file.properties.mode(), &target).await {
+            let source = azure_routes::TASK_FILE.at([self.job, task, &file.name]);
+            match self.download_file(&source, name, file.properties.mode(), &target).await {
                 Ok(DownloadOutcome::Downloaded(file)) => downloads.downloaded.push(file),
                 Ok(DownloadOutcome::Unchanged) => {}
                 Ok(DownloadOutcome::KeptLocal) => downloads.kept.push(target),
@@ -267,7 +265,7 @@ impl FileCollector<'_> {
     /// Downloads a task's file, and replaces the local file once the download is complete.
     async fn download_file(
         &self,
-        url: &str,
+        source: &routes::FileRequest,
         name: &str,
         task_mode: Option<u32>,
         target: &Path,
@@ -290,7 +288,7 @@ impl FileCollector<'_> {
         let replaced = fs::metadata(target).ok().filter(Metadata::is_file);
         keep_attributes::apply(temporary.as_file(), task_mode, replaced.as_ref())
             .with_context(context)?;
-        self.client.get_after(url, &mut 0, &mut temporary).await?;
+        self.client.get_after(source, &mut 0, &mut temporary).await?;
 
         let is_as_sent = |file: &Path| sent.map_or(Ok(false), |sent| sent.is_same(file));
         if is_as_sent(temporary.path())? {
@@ -411,7 +409,7 @@ mod tests {
             while let Ok((mut connection, _)) = listener.accept().await {
                 let mut request = [0; 4_096];
                 let _ = connection.read(&mut request).await.unwrap();
-                let is_gone = String::from_utf8_lossy(&request).contains("/wd/gone");
+                let is_gone = String::from_utf8_lossy(&request).contains("/wd%2Fgone");
                 let status = if is_gone { "404 Not Found" } else { "200 OK" };
                 let listing = r#"{"value": [{"name": "wd/gone"}, {"name": "wd/there"}]}"#;
                 let answer = format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n{listing}");
@@ -451,10 +449,9 @@ mod tests {
                 .await
                 .unwrap();
         };
-        let (downloads, ()) = tokio::join!(
-            collect.download_file("/jobs/j/tasks/1/files/wd/result", "result", None, &target),
-            serve
-        );
+        let source = azure_routes::TASK_FILE.at(["j", "1", "wd/result"]);
+        let (downloads, ()) =
+            tokio::join!(collect.download_file(&source, "result", None, &target), serve);
         assert!(downloads.is_err());
         assert_eq!(fs::read_to_string(&target).unwrap(), "of yesterday");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);

@@ -4,8 +4,9 @@
 use super::take_snapshot::SnapshotListing;
 use super::{hash_cache, probe_hosts, sendable, upload};
 use anyhow::Context;
-use lote_api::file_storage::submitter_folder::{FolderProbeResults, deleted_results_path};
+use lote_api::file_storage::submitter_folder::FolderProbeResults;
 use lote_api::job_control::submission::Submission;
+use lote_api::routes;
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, error_status};
 use lote_types::spec::folder_snapshot::Snapshot;
@@ -83,7 +84,7 @@ impl TrialFolder {
     /// first.
     pub async fn remove(self, client: &Client, job: &str) -> anyhow::Result<()> {
         if let Some(container) = &self.container {
-            ignore_not_found(client.delete(&deleted_results_path(job)).await)?;
+            ignore_not_found(client.call(routes::DISCARD_DELETED_RESULTS.at([job])).await)?;
             for blob in &self.blobs {
                 ignore_not_found(client.delete_blob(container, blob).await)?;
             }

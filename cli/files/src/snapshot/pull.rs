@@ -460,10 +460,10 @@ impl RunResults {
         let mut destination = WriteBack::open(folder, target, snapshot.as_ref(), &mut ledger)?;
 
         for result in results {
-            let path = self.routes.download.at([&self.id]).query("name", &result.name).path();
+            let download = self.routes.download.at([&self.id]).query("name", &result.name);
             // Put the temporary file in the target folder, because `/tmp` may be too small.
             let tree = tempfile::tempfile_in(folder).with_context(|| display_path(folder))?;
-            client.get_after(&path, &mut 0, &mut SparseWriter(&tree)).await?;
+            client.get_after(&download, &mut 0, &mut SparseWriter(&tree)).await?;
 
             let origin =
                 result.origin.clone().unwrap_or_else(|| unknown_origin(result.task.clone()));

@@ -6,9 +6,8 @@ use lote_api::command_codes::CommandCode;
 use lote_api::routes;
 use lote_api::task_details::task_waits::{REPORT_INTERVAL_MS, WaitReport};
 use lote_client::reporting::error_report::{CodedMessage, command_error};
-use lote_client::{Client, encode_segment};
+use lote_client::{Client, azure_routes};
 use lote_terminal::note;
-use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -88,6 +87,5 @@ pub async fn cancel_if_endless<T>(
 
 async fn cancel_current_run(client: &Client, job: &str) -> anyhow::Result<()> {
     let run = client.ask(routes::JOB_RUNS.at([job])).await?.current;
-    let path = format!("/jobs/{}/terminate", encode_segment(&run));
-    client.post_repeatable(&path, &json!({})).await.map(drop)
+    client.call(azure_routes::TERMINATE_RUN.at([&run]).repeatable_if(true)).await.map(drop)
 }

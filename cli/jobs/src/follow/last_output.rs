@@ -3,7 +3,7 @@
 //! Such a line does not belong in the table of failures. It is often a progress message that
 //! differs from task to task, and would split the failures of one cause into many groups.
 
-use lote_client::{Client, encode_segment};
+use lote_client::{Client, azure_routes};
 use lote_terminal::output::one_line;
 use std::time::Duration;
 
@@ -14,9 +14,8 @@ const LINE_LENGTH_MAX: usize = 200;
 
 /// `None` if the task has printed nothing, or if its output cannot be read; `lote logs` says why.
 pub(super) async fn quote(client: &Client, job: &str, task: &str) -> Option<String> {
-    let path =
-        format!("/jobs/{}/tasks/{}/files/stdout.txt", encode_segment(job), encode_segment(task));
-    let end = tokio::time::timeout(TIMEOUT, client.get_end(&path, END_BYTES)).await.ok()?.ok()?;
+    let file = azure_routes::TASK_FILE.at([job, task, "stdout.txt"]);
+    let end = tokio::time::timeout(TIMEOUT, client.get_end(&file, END_BYTES)).await.ok()?.ok()?;
 
     let line = last_line(&String::from_utf8_lossy(&end))?;
     Some(format!("the standard output of task {task} ends with: {}", one_line(&line)))

@@ -10,12 +10,12 @@ use anyhow::{bail, ensure};
 use lote_api::errors::Code;
 use lote_api::job_status::inspect_job_and_task::TaskDetails;
 use lote_api::routes;
-use lote_client::batch_types::{self, BatchJob, BatchNode, BatchTask, WithJson};
+use lote_client::batch_types::{self, BatchJob, BatchTask, WithJson};
 use lote_client::jobs::waiting_reason;
-use lote_client::{Client, encode_segment, has_any_code, has_code, is_transient};
+use lote_client::{Client, azure_routes, encode_segment, has_any_code, has_code, is_transient};
 use lote_terminal::{Output, note};
 use lote_types::model::{JobState, NodeState, TaskState};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -92,14 +92,12 @@ async fn wait_for_state(
 /// Copies a task's stdout and stderr to ours until the task is completed. Returns the task. A
 /// closed pipe is an error only if the task is still running.
 pub(crate) async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
-    let file_path = |name: &str| {
-        format!("/jobs/{}/tasks/{}/files/{name}", encode_segment(job), encode_segment(task))
-    };
+    let file = |name: &str| azure_routes::TASK_FILE.at([job, task, name]);
     let mut stdout = Output::Stdout;
     let mut stderr = Output::Stderr;
     let mut streams = [
-        FollowedFile::new(file_path("stdout.txt"), &mut stdout),
-        FollowedFile::new(file_path("stderr.txt"), &mut stderr),
+        FollowedFile::new(file("stdout.txt"), &mut stdout),
+        FollowedFile::new(file("stderr.txt"), &mut stderr),
     ];
 
     let end = match copy_until_completed(client, job, task, &mut streams).await {
@@ -142,14 +140,14 @@ struct OutputEnd {
 
 /// A file of a task, and how much of it has been printed.
 pub struct FollowedFile<'a> {
-    path: String,
+    file: routes::FileRequest,
     written: u64,
     writer: &'a mut dyn Write,
 }
 
 impl FollowedFile<'_> {
-    pub fn new(path: String, writer: &mut dyn Write) -> FollowedFile<'_> {
-        FollowedFile { path, written: 0, writer }
+    pub fn new(file: routes::FileRequest, writer: &mut dyn Write) -> FollowedFile<'_> {
+        FollowedFile { file, written: 0, writer }
     }
 
     /// Skips the first `offset` bytes of the file that the task has at present.
@@ -159,7 +157,7 @@ impl FollowedFile<'_> {
     }
 
     async fn copy_new_output(&mut self, client: &Client) -> anyhow::Result<()> {
-        match client.get_after(&self.path, &mut self.written, &mut self.writer).await {
+        match client.get_after(&self.file, &mut self.written, &mut self.writer).await {
             // The file has not grown since the last read.
             Err(error) if has_code(&error, Code::InvalidRange) => Ok(()),
             result => result,
@@ -250,8 +248,7 @@ async fn may_become_readable(client: &Client, task: &BatchTask, error: &anyhow::
     let Some(pool) = &task.node_info.pool_id else { return false };
     let Some(node) = &task.node_info.node_id else { return false };
 
-    let path = format!("/pools/{}/nodes/{}", encode_segment(pool), encode_segment(node));
-    let node = client.fetch_patiently::<BatchNode>(&path).await;
+    let node = client.ask_patiently(azure_routes::NODE.at([pool, node])).await;
     node.is_ok_and(|node| node.state == NodeState::Idle || node.state == NodeState::Running)
 }
 
@@ -307,10 +304,7 @@ impl WaitReporter {
 
 /// Cancels the job, if it was created.
 pub async fn cancel_job(client: &Client, job: &str) -> anyhow::Result<()> {
-    match client
-        .post_repeatable(&format!("/jobs/{}/terminate", encode_segment(job)), &json!({}))
-        .await
-    {
+    match client.call(azure_routes::TERMINATE_RUN.at([job]).repeatable_if(true)).await {
         Err(error)
             if !has_any_code(
                 &error,

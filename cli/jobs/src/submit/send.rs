@@ -14,7 +14,7 @@ use lote_client::connection::outage_retry::{EXPLAIN_AFTER, RETRY_INTERVAL, with_
 use lote_client::identity::run_as_submitter::{VouchedSubmitter, vouched_request};
 use lote_client::jobs::labels;
 use lote_client::reporting::api_error;
-use lote_client::{Client, encode_segment, has_code, is_transient};
+use lote_client::{Client, azure_routes, has_code, is_transient};
 use lote_terminal::{Output, note};
 use std::fmt;
 use tokio::time::{sleep, timeout};
@@ -167,7 +167,7 @@ async fn explain_partial_failure(
         }
         None if request.continues => {
             // Delete the partial job now to free its id; the cluster would delete it only later.
-            let _ = client.delete(&format!("/jobs/{}", encode_segment(id))).await;
+            let _ = client.call(azure_routes::DELETE_RUN.at([id])).await;
             error.context(format!("the job `{id}` was not submitted"))
         }
         _ => error,

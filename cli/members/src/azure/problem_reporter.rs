@@ -6,9 +6,9 @@ use lote_api::capacity::inspect_pool_and_node::{FormulaRun, PoolDetails, PoolSho
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_status::job_views::JobView;
 use lote_api::routes;
-use lote_client::Client;
 use lote_client::batch_types::{BatchPool, WithJson};
 use lote_client::common_options::plain_sentence;
+use lote_client::{Client, azure_routes};
 use lote_jobs::local_time;
 use lote_terminal::note;
 use lote_types::model::{PoolState, Timestamp};
@@ -67,7 +67,7 @@ impl<'a> ProblemReporter<'a> {
     }
 
     async fn fetch_pools(&self) -> Vec<WithJson<BatchPool>> {
-        let listed = self.client.fetch_list::<WithJson<BatchPool>>("/pools", usize::MAX).await;
+        let listed = self.client.ask_list_with_json(azure_routes::LIST_POOLS).await;
         listed.into_iter().flatten().filter(|pool| pool.state != PoolState::Deleting).collect()
     }
 

@@ -7,8 +7,8 @@ use anyhow::{Context, bail, ensure};
 use lote_api::capacity::azure_pool;
 use lote_api::file_storage::applications::ActivationRequest;
 use lote_api::routes;
-use lote_client::Client;
-use lote_client::batch_types::{BatchNode, BatchTask, JobTaskCounts};
+use lote_client::batch_types::JobTaskCounts;
+use lote_client::{Client, azure_routes};
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
 use lote_shared::clock;
 use lote_terminal::outln;
@@ -104,7 +104,7 @@ async fn create_pool(client: &Client) -> anyhow::Result<()> {
         "applicationPackageReferences": [{ "applicationId": APPLICATION }],
     });
     azure_pool::set_cores(&mut pool, CORES_PER_WORKER);
-    client.post(&azure_pool::creation_path(azure_pool::MACHINE_SYSTEM), &pool).await?;
+    client.call(azure_routes::create_pool(&pool, azure_pool::MACHINE_SYSTEM)?).await?;
 
     outln!("    The pool `{POOL}` has a node on each worker, which installs the package.");
     Ok(())
@@ -112,7 +112,7 @@ async fn create_pool(client: &Client) -> anyhow::Result<()> {
 
 async fn create_job(client: &Client) -> anyhow::Result<()> {
     let job = json!({ "id": JOB, "poolInfo": { "poolId": POOL }, "usesTaskDependencies": true });
-    client.post("/jobs", &job).await?;
+    client.call(azure_routes::ADD_JOB.request().creating(JOB).body(&job)?).await?;
 
     outln!("    The job `{JOB}` runs on that pool.");
     Ok(())
@@ -122,9 +122,8 @@ async fn add_tasks(client: &Client) -> anyhow::Result<()> {
     let mut tasks: Vec<Value> = (0..TEXT_COUNT).map(|number| count_task(client, number)).collect();
     tasks.push(merge_task(client));
 
-    let path = format!("/jobs/{JOB}/addtaskcollection");
-    let response = client.post(&path, &json!({ "value": tasks })).await?;
-    let response: Value = serde_json::from_slice(&response)?;
+    let request = azure_routes::ADD_TASKS.at([JOB]).body(&json!({ "value": tasks }))?;
+    let response = client.ask(request).await?;
     for result in
         response["value"].as_array().context("the coordinator's reply does not list any tasks")?
     {
@@ -214,7 +213,7 @@ async fn monitor_through_failover(cluster: &mut DemoCluster<'_>) -> anyhow::Resu
 async fn wait_for_tasks(cluster: &mut DemoCluster<'_>, count: usize) -> anyhow::Result<u64> {
     loop {
         let JobTaskCounts { task_counts } =
-            cluster.client.fetch_patiently(&format!("/jobs/{JOB}/taskcounts")).await?;
+            cluster.client.ask_patiently(azure_routes::TASK_COUNTS.at([JOB])).await?;
         let progress = task_counts.context("the coordinator's reply has no task counts")?;
         if progress.failed > 0 {
             bail!("a task failed: {}", first_failure(&cluster.client).await?);
@@ -229,8 +228,7 @@ async fn wait_for_tasks(cluster: &mut DemoCluster<'_>, count: usize) -> anyhow::
 
 /// Tasks wait while the disk is nearly full, so the demo would only time out.
 async fn check_disks(client: &Client) -> anyhow::Result<()> {
-    let mut page = client.get_patiently(&format!("/pools/{POOL}/nodes")).await?;
-    let nodes: Vec<BatchNode> = serde_json::from_value(page["value"].take())?;
+    let nodes = client.ask_patiently(azure_routes::LIST_NODES.at([POOL])).await?.elements;
 
     let mut errors = nodes.iter().flat_map(|node| &node.errors);
     match errors.find(|error| error.code == NodeError::DISK_FULL) {
@@ -242,8 +240,7 @@ async fn check_disks(client: &Client) -> anyhow::Result<()> {
 }
 
 async fn first_failure(client: &Client) -> anyhow::Result<String> {
-    let tasks: Vec<BatchTask> =
-        client.fetch_list(&format!("/jobs/{JOB}/tasks"), TASK_COUNT).await?;
+    let tasks = client.ask_list(azure_routes::LIST_TASKS.at([JOB]), TASK_COUNT).await?;
     let failed = tasks.iter().find(|task| task.execution_info.has_failed());
     let failed = failed.context(
         "internal error: the job reports a failed task, but none of its tasks has failed",

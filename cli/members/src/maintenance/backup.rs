@@ -363,8 +363,7 @@ async fn fill_backup(
 ) -> anyhow::Result<BackupInfo> {
     let snapshot = folder.join(SNAPSHOT_FILE);
     let download = async {
-        let path = routes::BACKUP_SNAPSHOT.request().path();
-        let downloaded = client.get_to_file(&path, &snapshot).await;
+        let downloaded = client.get_to_file(&routes::BACKUP_SNAPSHOT.request(), &snapshot).await;
         downloaded.context("could not download the cluster's state")
     };
     match room {

@@ -11,7 +11,7 @@ use lote_api::routes;
 use lote_client::batch_types::ResourceId;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::reference;
-use lote_client::{Client, encode_segment};
+use lote_client::{Client, azure_routes, encode_segment};
 use lote_commands::job::list::{JobListFilter, fetch_newest};
 use lote_terminal::outln;
 use lote_types::model::{JobId, JobLabel};
@@ -118,14 +118,17 @@ async fn fetch_names(
     earlier_values: &BTreeMap<String, String>,
     words: &[String],
 ) -> anyhow::Result<Vec<String>> {
-    let path_segment = |name: &str| {
-        earlier_values.get(name).map(|name| encode_segment(name)).context("it is not there yet")
-    };
     let ids = |items: Vec<ResourceId>| items.into_iter().map(|item| item.id).collect();
 
     Ok(match id {
-        "pool" => ids(client.fetch_list("/pools", NAMES_MAX).await?),
-        "schedule" => ids(client.fetch_list("/jobschedules", NAMES_MAX).await?),
+        "pool" => {
+            let pools = client.ask_list(azure_routes::LIST_POOLS, NAMES_MAX).await?;
+            pools.into_iter().map(|pool| pool.id).collect()
+        }
+        "schedule" => {
+            let schedules = client.ask_list(azure_routes::LIST_SCHEDULES, NAMES_MAX).await?;
+            schedules.into_iter().map(|schedule| schedule.id).collect()
+        }
         "job" | "after" | "attach" => {
             let (newest, _) = fetch_newest(client, &JobListFilter::default(), NAMES_MAX).await?;
             newest.into_iter().flat_map(|job| job_words(job, words)).collect()
@@ -141,9 +144,11 @@ async fn fetch_names(
             let job = encode_segment(&reference::resolve_any(client, job).await?);
             ids(client.fetch_list(&format!("/jobs/{job}/tasks"), NAMES_MAX).await?)
         }
-        "node" => ids(client
-            .fetch_list(&format!("/pools/{}/nodes", path_segment("pool")?), NAMES_MAX)
-            .await?),
+        "node" => {
+            let pool = earlier_values.get("pool").context("it is not there yet")?;
+            let nodes = client.ask_list(azure_routes::LIST_NODE_IDS.at([pool]), NAMES_MAX).await?;
+            nodes.into_iter().map(|node| node.id).collect()
+        }
         "host" => lote_client::find_members::hosts(client)
             .await?
             .into_iter()

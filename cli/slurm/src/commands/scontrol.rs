@@ -17,7 +17,7 @@ use lote_api::job_control::retry::{RetryRequest, RetrySelection};
 use lote_api::job_status::job_filter::{JobQuery, TaskDetail};
 use lote_api::routes;
 use lote_client::jobs::latest_runs::LatestRuns;
-use lote_client::{Client, encode_segment, has_any_code, has_code, jobs};
+use lote_client::{Client, azure_routes, has_any_code, has_code, jobs};
 use lote_files::local_inputs::changes::refuse_changed_inputs;
 use lote_jobs::submit::options::getopt::ValueKind::{Maybe, Nothing, Value};
 use lote_jobs::submit::options::getopt::{OptionSpec, ignored, refused, works};
@@ -609,12 +609,8 @@ async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String,
                         _ if row.task.task.is_empty() => "1".to_owned(),
                         _ => row.task.task.clone(),
                     };
-                    let path = format!(
-                        "/jobs/{}/tasks/{}/requeue",
-                        encode_segment(latest_runs.run(&task)),
-                        encode_segment(&task)
-                    );
-                    match client.post(&path, &json!({})).await {
+                    let requeue = azure_routes::REQUEUE_TASK.at([latest_runs.run(&task), &task]);
+                    match client.call(requeue).await {
                         Err(error) if has_any_code(&error, &NEEDS_RETRY_CODES) => ended.push(task),
                         result => drop(result.map_err(to_failure)?),
                     }

@@ -11,7 +11,7 @@ use lote_api::job_control::slurm_options::SlurmOptionChange;
 use lote_api::job_status::job_filter::JobQuery;
 use lote_api::routes;
 use lote_client::batch_types::BatchJob;
-use lote_client::{Client, encode_segment, jobs};
+use lote_client::{Client, azure_routes, encode_segment, jobs};
 use lote_jobs::submit::options::slurm::dependency;
 use lote_jobs::submit::options::slurm::dependency::{JobNaming, parse_job_and_index};
 use lote_jobs::submit::options::slurm::rare_options;
@@ -381,7 +381,6 @@ async fn apply_to_job(
     hosts: &mut HostChoice,
 ) -> Result<(), EarlyExit> {
     let job = &rows[0].job;
-    let path = format!("/jobs/{}", encode_segment(&job.id));
     let parse_hosts = |constraint: Option<&str>, names: Option<&str>, except: Option<&str>| {
         hosts::parse(constraint, names, except).map(Option::unwrap_or_default).map_err(failure)
     };
@@ -424,7 +423,11 @@ async fn apply_to_job(
         }
     };
 
-    client.patch(&path, &body).await.map_err(EarlyExit::from)
+    patch_job(client, &job.id, &body).await.map_err(EarlyExit::from)
+}
+
+async fn patch_job(client: &Client, job: &str, patch: &serde_json::Value) -> anyhow::Result<()> {
+    client.call(azure_routes::PATCH_RUN.at([job]).body(patch)?).await.map(drop)
 }
 
 fn not_pending() -> EarlyExit {
@@ -463,10 +466,8 @@ async fn move_to_pool(client: &Client, rows: &[JobRow], pool: &str) -> Result<()
     let result = async {
         for _ in 0..POLLS_MAX {
             if client.fetch::<BatchJob>(&path).await?.state == JobState::Disabled {
-                return client
-                    .patch(&path, &json!({ "poolInfo": { "poolId": pool } }))
-                    .await
-                    .map_err(EarlyExit::from);
+                let patch = json!({ "poolInfo": { "poolId": pool } });
+                return patch_job(client, &job.id, &patch).await.map_err(EarlyExit::from);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

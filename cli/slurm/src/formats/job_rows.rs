@@ -3,7 +3,6 @@
 use crate::formats::job_states::{SlurmState, StateReason};
 use crate::hostlist;
 use lote_api::job_status::job_views::{JobList, JobView, WaitingTasks};
-use lote_client::encode_segment;
 use lote_types::model::{JobState, Resources};
 use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::slurm::steps::StepExit;
@@ -341,12 +340,6 @@ impl JobRow {
     pub fn total(&self) -> Resources {
         (0..self.nodes() as usize)
             .fold(Resources::default(), |sum, index| sum.plus(&self.on_host(index)))
-    }
-
-    /// The job id and task id of this row's latest run, encoded for a URL path.
-    pub fn path_ids(&self) -> (String, String) {
-        let [job, task] = self.ids();
-        (encode_segment(job), encode_segment(task))
     }
 
     /// The ids of the run and the task.

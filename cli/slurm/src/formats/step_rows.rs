@@ -7,7 +7,7 @@ use crate::formats::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
 use futures::{StreamExt, stream};
 use lote_api::errors::Code;
-use lote_client::{Client, encode_segment, has_code};
+use lote_client::{Client, azure_routes, has_code};
 use lote_terminal::errln;
 use lote_types::spec::slurm::steps;
 use lote_types::spec::slurm::steps::{ReportedSteps, StepCause, StepExit, StepRecord};
@@ -195,9 +195,9 @@ pub async fn fetch_for_rows(client: &Client, rows: &[JobRow]) -> Vec<Vec<JobStep
             return reported(row);
         };
 
-        let (job, task) = row.path_ids();
-        let path = format!("/jobs/{job}/tasks/{task}/files/{}", encode_segment(steps::LOG));
-        match tokio::time::timeout(READ_TIMEOUT, client.get_bytes(&path)).await {
+        let [run, task] = row.ids();
+        let file = azure_routes::TASK_FILE.at([run, task, steps::LOG]);
+        match tokio::time::timeout(READ_TIMEOUT, client.get_bytes(&file)).await {
             Ok(Ok(log)) => return from_records(row, steps::read_log(&log)),
             Ok(Err(error))
                 if !is_only_in_log

@@ -13,7 +13,7 @@ use lote_api::stored_jobs::{StampsPage, StampsRequest};
 use lote_api::task_details::task_table::TaskRow;
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::jobs::latest_runs;
-use lote_client::{Client, encode_segment, has_code};
+use lote_client::{Client, azure_routes, has_code};
 use lote_jobs::follow::pruning;
 use lote_jobs::submit::awaited_jobs::fetch_runs;
 use lote_jobs::submit::options::start_conditions::{AfterSpec, explain_refusal};
@@ -118,17 +118,15 @@ impl StoredJobCluster for RemoteCluster<'_> {
             one_line(tasks[0].input_or_id())
         );
 
-        let to_path = |row: &&TaskRow| {
-            format!("/jobs/{}/tasks/{}", encode_segment(&row.run), encode_segment(&row.id))
-        };
-        let paths: Vec<String> = tasks.iter().map(to_path).collect();
-        let delete = |path: String| async move {
-            match with_retries(|| self.client.delete(&path)).await {
+        let to_request = |row: &&TaskRow| azure_routes::DELETE_TASK.at([&row.run, &row.id]);
+        let requests: Vec<_> = tasks.iter().map(to_request).collect();
+        let delete = |request: RouteRequest<(), ()>| async move {
+            match with_retries(|| self.client.call(request.clone())).await {
                 Err(error) if !has_code(&error, Code::TaskNotFound) => Err(error),
                 _ => Ok(()),
             }
         };
-        stream::iter(paths)
+        stream::iter(requests)
             .map(delete)
             .buffer_unordered(CONCURRENT_DELETIONS_MAX)
             .try_collect()

@@ -85,6 +85,7 @@ fn register(
         RouteMethod::Get => Method::GET,
         RouteMethod::Post => Method::POST,
         RouteMethod::Put => Method::PUT,
+        RouteMethod::Patch => Method::PATCH,
         RouteMethod::Delete => Method::DELETE,
     };
     let handle =

@@ -16,11 +16,6 @@ pub const NAMED_SYSTEM: &str = "named";
 /// The `offer` in the image reference of a pool that was created with `--os`.
 const IMAGE_OFFER: &str = "node-image";
 
-/// The path at which a pool is created. `system` is the value of [`SYSTEM_PARAMETER`].
-pub fn creation_path(system: &str) -> String {
-    format!("/pools?{SYSTEM_PARAMETER}={system}")
-}
-
 /// Returns the VM configuration of a pool that names an operating system.
 pub fn vm_configuration_for(system: &str) -> Value {
     json!({

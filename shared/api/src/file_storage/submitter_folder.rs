@@ -25,11 +25,6 @@ pub fn results_path(job: &str) -> String {
     routes::LIST_RESULTS.path_with([job])
 }
 
-/// Like [`results_path`], for the caller's deleted job with this id or number.
-pub fn deleted_results_path(job: &str) -> String {
-    routes::LIST_DELETED_RESULTS.path_with([job])
-}
-
 /// Asks a new job's candidate hosts whether they see the marker file that the client has put into
 /// the job's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

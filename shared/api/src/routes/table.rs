@@ -3,10 +3,7 @@
 //!
 //! The coordinator's access rules read a parameter named `{job}` as the id of an existing job.
 
-use super::{
-    ByteStream, Repetition, Route, RouteBody, RouteDeclaration, RouteMethod, Vouchable,
-    count_parameters,
-};
+use super::{ByteStream, RouteDeclaration, Vouchable};
 use crate::access::accounts::{
     AccessTokenRequest, AccessTokens, AccountKeys, AccountList, AccountSettings, CallerIdentity,
     ConsoleLink, LoginRequest, NewAccessToken, NewAccount, NewKey, RemovedKey, SignInRequest,
@@ -70,7 +67,6 @@ use crate::task_details::task_waits::{WaitReport, WaitVerdict};
 use lote_types::model::files::result_stamp::Fingerprint;
 use lote_types::protocol::folder::Delivery;
 use lote_types::spec::{PoolRulesPatch, StartChange, StartConditions};
-use serde::Deserialize;
 use serde_json::Value;
 
 macro_rules! routes {
@@ -78,26 +74,9 @@ macro_rules! routes {
         $(#[$doc:meta])*
         $name:ident: $method:ident $path:literal, $body:ty => $answer:ty, $repetition:ident;
     )*) => {
-        $(
-            $(#[$doc])*
-            pub const $name: Route<$body, $answer, { count_parameters($path) }> = {
-                // Unlike closures, these functions are compiled only in this crate.
-                fn encoder(body: &<$body as RouteBody>::Content) -> serde_json::Result<String> {
-                    serde_json::to_string(body)
-                }
-
-                fn decoder(json: &Value) -> serde_json::Result<$answer> {
-                    Deserialize::deserialize(json)
-                }
-
-                let declaration = RouteDeclaration {
-                    method: RouteMethod::$method,
-                    path: $path,
-                    repetition: Repetition::$repetition,
-                };
-                Route { declaration, encoder, decoder }
-            };
-        )*
+        crate::declare_routes! {
+            $($(#[$doc])* $name: $method $path, $body => $answer, $repetition;)*
+        }
 
         /// Every route, with its name.
         pub const ALL: &[(&str, RouteDeclaration)] = &[$((stringify!($name), $name.declaration),)*];

@@ -1,7 +1,6 @@
 //! `lote logs --tail`: finds where the last lines of a file begin, without downloading all of it.
 
-use lote_client::batch_types::BatchFile;
-use lote_client::{Client, encode_segment};
+use lote_client::{Client, azure_routes};
 use std::collections::VecDeque;
 use std::io::{self, Write};
 
@@ -10,29 +9,29 @@ const FIRST_WINDOW_BYTES: u64 = 64 * 1_024;
 /// Each further part is this many times as large.
 const WINDOW_GROWTH: u64 = 8;
 
-/// Returns the offset of the last `lines` lines of the file `name` among the files at `files_path`.
+/// Returns the offset of the last `lines` lines of a task's file.
 pub(super) async fn find_in_file(
     client: &Client,
-    files_path: &str,
+    run: &str,
+    task: &str,
     name: &str,
     lines: usize,
 ) -> anyhow::Result<u64> {
-    let filter = format!("startswith(name,'{}')", name.replace('\'', "''").replace('&', "%26"));
-    let listed: Vec<BatchFile> =
-        client.fetch_list(&format!("{files_path}?$filter={filter}"), 1).await?;
+    let folder = azure_routes::LIST_TASK_FOLDER.at([run, task]);
+    let listed = client.ask_list(azure_routes::with_name_prefix(folder, name), 1).await?;
     let length = listed
         .iter()
         .find(|file| file.name == name)
         .and_then(|file| file.properties.content_length.as_ref()?.parse::<u64>().ok());
 
-    let path = format!("{files_path}/{}", encode_segment(name));
+    let file = azure_routes::TASK_FILE.at([run, task, name]);
     let mut window = FIRST_WINDOW_BYTES;
     loop {
         // A file whose length is not known is searched as a whole.
         let start = length.unwrap_or(0).saturating_sub(window);
         let mut search = LineSearch::new(start, lines);
         let mut offset = start;
-        client.get_after(&path, &mut offset, &mut search).await?;
+        client.get_after(&file, &mut offset, &mut search).await?;
 
         if let Some(offset) = search.result() {
             return Ok(offset);

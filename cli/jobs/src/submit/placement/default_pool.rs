@@ -7,10 +7,10 @@ use lote_api::capacity::azure_pool;
 use lote_api::cluster::status::HostStatusReport;
 use lote_api::errors::Code;
 use lote_api::routes;
-use lote_client::batch_types::{self, BatchPool, WithJson};
+use lote_client::batch_types::{self, BatchPool};
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_client::local_cluster::{data_dir, personal_queue};
-use lote_client::{Client, find_members, has_code};
+use lote_client::{Client, azure_routes, find_members, has_code};
 use lote_terminal::note;
 use lote_types::model::PoolState;
 use lote_types::model::pools::pool::FIRST_POOL as FIRST;
@@ -29,8 +29,8 @@ pub fn find_or_create<'a>(
     data_dir: &'a Path,
 ) -> LocalBoxFuture<'a, anyhow::Result<Value>> {
     Box::pin(async move {
-        let mut existing: Vec<WithJson<BatchPool>> =
-            client.fetch_list("/pools", usize::MAX).await.context("could not list the pools")?;
+        let listed = client.ask_list_with_json(azure_routes::LIST_POOLS).await;
+        let mut existing = listed.context("could not list the pools")?;
         existing.retain(|pool| pool.state != PoolState::Deleting);
 
         match existing.len() {
@@ -86,7 +86,7 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
         "files that are named on the command line are sent with the job"
     };
 
-    match client.post(&azure_pool::creation_path(azure_pool::MACHINE_SYSTEM), &body).await {
+    match client.call(azure_routes::create_pool(&body, azure_pool::MACHINE_SYSTEM)?).await {
         // A concurrent command has created the pool.
         Err(error) if has_code(&error, Code::PoolExists) => {}
         result => {

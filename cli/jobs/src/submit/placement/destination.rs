@@ -9,7 +9,7 @@ use futures::future::LocalBoxFuture;
 use lote_client::batch_types::{self, BatchPool};
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_client::local_cluster::personal_queue;
-use lote_client::{Client, encode_segment};
+use lote_client::{Client, azure_routes};
 use lote_files::sent_files::FileSet;
 use lote_files::snapshot;
 use lote_terminal::note;
@@ -74,7 +74,8 @@ impl SubmitDestination {
                 (pool.to_owned(), Ok(json!({ "taskSlotsPerNode": known_slots })))
             }
             Some(pool) => {
-                (pool.to_owned(), client.get(&format!("/pools/{}", encode_segment(pool))).await)
+                let answer = client.call(azure_routes::POOL.at([pool])).await;
+                (pool.to_owned(), answer.and_then(|answer| answer.json()))
             }
             None => {
                 let default = default_pool::find_or_create(client, &job.common.data_dir).await?;

@@ -79,9 +79,9 @@ fn link_chunk(from: &ChunkStore, to: &ChunkStore, id: ChunkId) -> anyhow::Result
 /// Returns false if the cluster reports the chunk as lost, or as unreachable for a long time.
 async fn fetch_chunk(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Result<bool> {
     let deadline = clock::monotonic() + FETCH_TIMEOUT;
-    let path = routes::BACKUP_CHUNK.at([&id.to_string()]).path();
+    let chunk = routes::BACKUP_CHUNK.at([&id.to_string()]);
     let bytes = loop {
-        match client.get_bytes(&path).await {
+        match client.get_bytes(&chunk).await {
             Err(error) if error_code(&error) == CHUNK_LOST_CODE => return Ok(false),
             Err(error) if is_transient(&error) && clock::monotonic() < deadline => {
                 tokio::time::sleep(FETCH_RETRY_DELAY).await;
