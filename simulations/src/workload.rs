@@ -7,17 +7,16 @@
 use crate::scenario::{JobScenario, Scenario};
 use crate::world::{Random, RandomStream};
 use lote_core::state::command::TaskAdd;
-use lote_core::state::people::OWNER_PROPERTY;
 use lote_core::state::people::recent_usage::FairShareRules;
 use lote_core::state::persistence::keys;
 use lote_core::state::pools::autoscale::INTERVAL_MIN_MS;
 use lote_core::state::{Action, AdmissionRequest, cluster_version};
 use lote_types::model::{
-    AccountId, DependencyAction, DependsOn, ExitConditions, ExitOptions, ExtraProperties,
-    JobConstraints, JobId, MemberRole, PoolId, PoolRules, ResourceFile, ResourceSource, Span,
-    TaskConstraints, TaskDependencyRules, TaskId, TaskIdRange,
+    AccountId, DependencyAction, DependsOn, ExitConditions, ExitOptions, JobConstraints, JobId,
+    MemberRole, PoolId, PoolRules, ResourceFile, ResourceSource, Span, TaskConstraints,
+    TaskDependencyRules, TaskId, TaskIdRange,
 };
-use lote_types::spec::{AutoScale, JobSpec, MultiInstance, PoolSpec, TaskSpec};
+use lote_types::spec::{AutoScale, JobProperties, JobSpec, MultiInstance, PoolSpec, TaskSpec};
 use std::ops::Range;
 
 /// The first account.
@@ -113,11 +112,6 @@ pub fn pool_spec(scenario: &Scenario, id: PoolId) -> PoolSpec {
     }
 }
 
-fn owner_properties(owner: &str) -> ExtraProperties {
-    let properties = (!owner.is_empty()).then(|| (OWNER_PROPERTY.to_owned(), owner.into()));
-    ExtraProperties::new(properties.into_iter().collect())
-}
-
 fn job_requests(
     job: JobScenario,
     number: u32,
@@ -134,7 +128,7 @@ fn job_requests(
         allow_task_preemption: job.gives_way,
         request: job.demand().map(Box::new),
         faults: job.fault_rules(),
-        others: owner_properties(&job.owner),
+        others: JobProperties::owned_by(&job.owner),
         ..JobSpec::new(id.clone(), pool.clone())
     };
 

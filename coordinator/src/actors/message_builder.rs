@@ -350,7 +350,8 @@ impl MessageBuilder {
             let account = cluster.account(node.account)?.name.clone();
             let cores = cores_of(cluster, &node, &self.0.catalogue);
             let start_task = task_users::allowed_start_task(cluster, &node, pool);
-            let mut start_task = pool_mounts::add_to_start_task(&pool.spec.others, start_task);
+            let mut start_task =
+                pool_mounts::add_to_start_task(pool.spec.others.text(), start_task);
             if let Some(system) = cluster.node_system(node.key) {
                 let carrier = start_task.get_or_insert_with(pool_mounts::empty_start_task);
                 carrier.system = Some(Box::new(system.clone()));

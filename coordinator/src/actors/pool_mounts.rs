@@ -29,11 +29,11 @@ pub(super) fn empty_start_task() -> StartTask {
 
 /// Whether a worker keeps the pool's shares from its containers or from a node's own system.
 pub(crate) fn are_withheld(cluster: &Cluster, pool: &PoolRecord) -> bool {
-    if configured_mounts(&pool.spec.others).is_empty() {
+    if configured_mounts(pool.spec.others.text()).is_empty() {
         return false;
     }
 
-    let has_containers = pool.spec.has_container_configuration();
+    let has_containers = pool.spec.others.has_container_configuration();
     cluster.nodes_of(pool.key, None).any(|node| {
         (has_containers || cluster.node_system(node.key).is_some())
             && cluster.host(node.host).is_some_and(|host| host.capacity.isolates_pools())
@@ -46,7 +46,7 @@ pub(crate) fn share_names(pool: &PoolRecord) -> Vec<String> {
         ResourceSource::Mount { share } => Some(share),
         _ => None,
     };
-    configured_mounts(&pool.spec.others).into_iter().filter_map(name).collect()
+    configured_mounts(pool.spec.others.text()).into_iter().filter_map(name).collect()
 }
 
 fn configured_mounts(pool_properties: &ExtraProperties) -> Vec<ResourceFile> {

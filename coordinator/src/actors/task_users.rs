@@ -19,7 +19,7 @@ pub(super) fn resolve(
         identity => return Some(identity.clone()),
     };
 
-    let account = find_account(&cluster.pool(node.pool)?.spec.others, name);
+    let account = find_account(cluster.pool(node.pool)?.spec.others.text(), name);
     Some(account.map_or_else(
         || UserIdentity::NoAccount(name.clone()),
         |account| UserIdentity::Account(Box::new(account)),

@@ -3,6 +3,7 @@
 
 use crate::engine::Unavailable;
 use lote_core::state::{Refusal, RefusalCode};
+use lote_types::spec::properties::PropertyError;
 
 pub use lote_api::errors::Code;
 
@@ -165,6 +166,12 @@ impl From<crate::sled_store::Error> for Error {
             crate::sled_store::Error::Full(_) => Error::new(Code::ServerBusy),
             _ => Error::new(Code::InternalError),
         }
+    }
+}
+
+impl From<PropertyError> for Error {
+    fn from(error: PropertyError) -> Error {
+        Refusal::from(error).into()
     }
 }
 

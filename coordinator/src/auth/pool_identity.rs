@@ -46,7 +46,7 @@ mod tests {
     const NO_IDENTITY: &str = r#"{"identity":{"type":"None"}}"#;
 
     fn add_pool(w: &mut World) -> PoolKey {
-        w.pool_with(PoolSpec { others: IDENTITY.into(), ..pool_spec("p", 0, 1) })
+        w.pool_with(PoolSpec { others: IDENTITY.parse().unwrap(), ..pool_spec("p", 0, 1) })
     }
 
     fn applies_after(w: &mut World, patch: PoolPatch) -> bool {

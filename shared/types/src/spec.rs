@@ -9,11 +9,15 @@
 /// Implements `Serialize` and `Deserialize` for a type that derives them with
 /// `#[serde(remote = "Self")]`. The type becomes an object in JSON, and a JSON string in bincode,
 /// because bincode has no field names and so cannot omit a field.
+///
+/// From cluster version 20 on, every new row, command and message uses this. The calling crate must
+/// depend on `serde` and `serde_json`.
+#[macro_export]
 macro_rules! stored_as_text {
     ($spec:ident) => {
         impl $spec {
-            // The two JSON conversions are not generic, so they compile here, at this crate's
-            // opt-level, not in every caller.
+            // The two JSON conversions are not generic, so they compile here, at the opt-level of the
+            // type's crate, not in every caller.
             fn to_text(&self) -> serde_json::Result<String> {
                 serde_json::to_string(self)
             }
@@ -46,13 +50,12 @@ macro_rules! stored_as_text {
     };
 }
 
-pub(crate) use stored_as_text;
-
 pub mod folder_snapshot;
 mod job;
 mod patch;
 mod pool;
 pub mod process;
+pub mod properties;
 mod schedule;
 pub mod slurm;
 mod start_conditions;
@@ -66,6 +69,7 @@ pub use job::{
 };
 pub use patch::{JobPatch, PoolPatch, PoolRulesPatch, SchedulePatch};
 pub use pool::{AutoScale, PoolSpec, StartTask};
+pub use properties::{JobProperties, PoolProperties};
 pub use schedule::ScheduleSpec;
 pub use start_conditions::{
     ClusterHold, DependencyEvent, DependencyTarget, IfNever, JobDependency, StartChange,

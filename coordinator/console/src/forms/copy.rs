@@ -15,8 +15,6 @@ use lote_coordinator::api::native::job_control::submission::specs::{
 use lote_coordinator::api::native::job_status::job_overview;
 use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
-use lote_core::state::jobs::retention::KEEP;
-use lote_core::state::people::SHARE_PROPERTY;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{
     AFTER_VARIABLE, EnvironmentSetting, FILES_METADATA, JobId, TaskKey, Terminal, UserIdentity,
@@ -276,12 +274,12 @@ fn apply_changes(job: &mut JobDescription, runs: &Runs) {
     settings.name.clone_from(&current.display_name);
     settings.pool = current.pool.to_string();
     settings.request = current.request.as_deref().cloned();
-    settings.hosts = current.others.get("hosts");
+    settings.hosts = current.others.hosts().cloned();
     settings.priority = current.priority;
     settings.max_parallel = u32::try_from(current.max_parallel_tasks).ok();
     settings.no_requeue = current.faults.runs_once;
-    settings.keep = runs.first.others.get(KEEP) == Some(true);
-    settings.share = runs.first.others.get(SHARE_PROPERTY) == Some(true);
+    settings.keep = runs.first.others.is_kept();
+    settings.share = runs.first.others.is_shared();
     if let Some(limit_ms) = runs.time_limit_ms {
         settings.time_limit_s = limit_ms.map(|ms| ms.div_ceil(1_000));
     }
@@ -311,7 +309,7 @@ fn find_left_out(
 
     let settings = [
         (kept.has_notification, "--notify"),
-        (first.others.get(SHARE_PROPERTY) == Some(true) && !is_own_job, "--share"),
+        (first.others.is_shared() && !is_own_job, "--share"),
         (submitted.inherited_variables.is_some() && !is_own_job, "the submitter's variables"),
         // The earlier stages are checked again.
         (!tasks.as_is.is_empty(), "--as-is"),

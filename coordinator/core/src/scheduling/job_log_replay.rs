@@ -13,20 +13,18 @@ use super::{DispatchDecision, Dispatcher};
 use crate::state::attempts::preemption::RUN_BEFORE_PREEMPTION_MS;
 use crate::state::cluster_version::NEWEST;
 use crate::state::command::{AdmissionRequest, FirstTasks, JobWithTasks, TaskAdd};
-use crate::state::people::OWNER_PROPERTY;
 use crate::state::pools::per_machine_pools::{SLOTS_MAX, WHOLE_MACHINE};
 use crate::state::{
     Action, Cluster, Command, CommandOutcome, INSTANCES_MAX, IdempotencyKey, LogStamp, Refusal,
     ReplacementMode, StateEvent, WriteBatch,
 };
 use lote_types::model::{
-    AccountId, AllTasksAction, AttemptOutcome, AttemptRef, BootId, ExtraProperties, HostCapacity,
-    IdleQuestion, IdleReport, IdleSpan, JobId, Machine, MemberRole, NodeKey, PoolId, PoolRules,
-    Resources, Span, TaskConstraints, TaskDependencyRules, TaskId, TaskKey, TaskResources,
-    Timestamp,
+    AccountId, AllTasksAction, AttemptOutcome, AttemptRef, BootId, HostCapacity, IdleQuestion,
+    IdleReport, IdleSpan, JobId, Machine, MemberRole, NodeKey, PoolId, PoolRules, Resources, Span,
+    TaskConstraints, TaskDependencyRules, TaskId, TaskKey, TaskResources, Timestamp,
 };
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, NodePhase};
-use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec, TaskSpec};
+use lote_types::spec::{JobProperties, JobSpec, MultiInstance, PoolRulesPatch, PoolSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const ACCOUNT: AccountId = AccountId(1);
@@ -395,9 +393,7 @@ impl<'a> ReplayRunner<'a> {
                 ..TaskResources::default()
             })),
             is_interactive: logged.is_interactive,
-            others: ExtraProperties::new(
-                [(OWNER_PROPERTY.to_owned(), logged.user.as_str().into())].into_iter().collect(),
-            ),
+            others: JobProperties::owned_by(&logged.user),
             ..JobSpec::new(id.clone(), self.pool.clone())
         };
 

@@ -333,7 +333,7 @@ fn job_assignment(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assig
         _ => None,
     };
 
-    let forbids_containers = owner.is_some() && !pool.has_container_configuration();
+    let forbids_containers = owner.is_some() && !pool.others.has_container_configuration();
     Some(Assignment {
         job: job.0,
         owner: cluster.exact_owner(job),

@@ -27,22 +27,7 @@ pub use super::subjects::usage::amounts::{HeldAmounts, HeldResources};
 use super::subjects::usage::decay::RecentUsage;
 use crate::state::stored_formats::since;
 use lote_types::model::{AccountId, JobKey, NodeKey, Owner, Resources, TaskKey};
-use lote_types::spec::JobSpec;
-use serde_json::Value;
 use std::collections::BTreeMap;
-
-/// Name of the job property (in `ExtraProperties`) that holds the owner's user name.
-pub const OWNER_PROPERTY: &str = JobSpec::OWNER;
-/// Name of the job property (in `ExtraProperties`) that lets other users read the job.
-pub const SHARE_PROPERTY: &str = "share";
-
-/// Restores the original owner in a patched job spec, because a job's owner never changes.
-pub(super) fn keep_owner(old: &JobSpec, patched: &mut JobSpec) {
-    let owner = old.others.get::<Value>(OWNER_PROPERTY);
-    if patched.others.get::<Value>(OWNER_PROPERTY) != owner {
-        patched.others.set(OWNER_PROPERTY, owner.unwrap_or_default());
-    }
-}
 
 impl Cluster {
     /// The user name of a job's owner; `None` if the job has no owner or does not exist.
@@ -58,10 +43,7 @@ impl Cluster {
     /// Like [`Cluster::owner`], but distinguishes two users with the same name. Use this for
     /// permission checks.
     pub fn exact_owner(&self, job: JobKey) -> Option<Owner> {
-        Some(Owner {
-            name: self.owner(job)?.to_owned(),
-            later_id: self.job(job)?.spec.later_owner_id,
-        })
+        self.job(job)?.spec.owner()
     }
 
     /// The resources that a task of `slots` slots holds, or would hold, on a node.

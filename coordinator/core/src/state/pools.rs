@@ -42,7 +42,9 @@ pub use lote_types::model::pools::pool::POOLS_MAX;
 /// Decides [`PoolSpec::identity_opens_containers`] for a pool that is created, or that gains or
 /// loses its identity.
 fn new_identity_opens_containers(spec: &PoolSpec, version: ClusterVersion) -> bool {
-    version >= since::IDENTITIES_OPEN_CONTAINERS && spec.has_identity() && !spec.lists_containers()
+    version >= since::IDENTITIES_OPEN_CONTAINERS
+        && spec.others.has_identity()
+        && !spec.lists_containers()
 }
 
 /// What a resize asks for. A target that is `None` stays as it is.
@@ -149,11 +151,11 @@ impl Cluster {
                 .because(StoredMessage::PoolHasNodes.text(context.version)));
         }
 
-        let mut spec = pool.record.spec.patched(patch);
+        let mut spec = pool.record.spec.patched(patch)?;
         spec.task_slots_per_node = spec.task_slots_per_node.max(1);
         // Mark the image as servable: a patch only ever names an image that hosts can serve.
         spec.image_servable |= supports_images && patch.others.as_ref().is_some_and(names_image);
-        if spec.has_identity() != pool.record.spec.has_identity() {
+        if spec.others.has_identity() != pool.record.spec.others.has_identity() {
             spec.identity_opens_containers = new_identity_opens_containers(&spec, context.version);
         }
         let key = pool.record.key;
@@ -392,7 +394,7 @@ fn is_allowed_with_nodes(spec: &PoolSpec, patch: &PoolPatch) -> bool {
         && patch
             .others
             .as_ref()
-            .is_none_or(|properties| changes_only_inert_properties(&spec.others, properties))
+            .is_none_or(|properties| changes_only_inert_properties(spec.others.text(), properties))
 }
 
 /// Whether all property changes in `change` are allowed while the pool has nodes.

@@ -610,7 +610,7 @@ impl<'a> ReadyPool<'a> {
     /// run its tasks at once.
     pub(crate) fn chooses_nodes(&self, job: JobKey) -> bool {
         let Some(job) = self.cluster.jobs.get(&job) else { return false };
-        job.hosts_and_start.chooses_hosts()
+        job.host_choice().is_some()
             || job.record.spec.remotes.is_some()
             || self.cluster.has_unfit_hosts(job.record.key)
             || !self.cluster.is_served_everywhere(&job.record)

@@ -2,6 +2,7 @@
 
 use super::blobs::leases::LeaseCode;
 use lote_types::model::{AttemptRef, HostKey, NodeKey, TaskId, Timestamp};
+use lote_types::spec::properties::PropertyError;
 use serde::{Deserialize, Serialize};
 
 /// The answer to one command. A refusal changed nothing.
@@ -83,6 +84,12 @@ impl Refusal {
 impl From<MembershipCode> for RefusalCode {
     fn from(code: MembershipCode) -> RefusalCode {
         RefusalCode::Membership(code)
+    }
+}
+
+impl From<PropertyError> for Refusal {
+    fn from(error: PropertyError) -> Refusal {
+        Refusal::new(RefusalCode::InvalidPropertyValue).because(error.to_string())
     }
 }
 

@@ -340,7 +340,7 @@ impl World {
     /// each request `resources`.
     pub fn job_of(&mut self, owner: &str, id: &str, count: usize, resources: Resources) -> JobKey {
         let mut spec = job_spec(id, "p");
-        spec.others = ExtraProperties::from(format!(r#"{{"owner":"{owner}"}}"#).as_str());
+        spec.others = JobProperties::owned_by(owner);
         let task = |n: usize| task_add(&n.to_string());
         let request = TaskResources { resources, ..TaskResources::default() };
         spec.request = (!resources.is_nothing()).then(|| Box::new(request));

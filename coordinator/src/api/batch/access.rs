@@ -9,7 +9,6 @@ use super::{BatchApi, BatchCaller};
 use crate::auth::rights::{Principal, ResourceRef, Right, is_allowed, refusal_message};
 use lote_core::state::Cluster;
 use lote_core::state::accounts::access_tokens::Rights;
-use lote_core::state::people::SHARE_PROPERTY;
 use lote_types::model::files::file::PRIVATE_FILES_PREFIX;
 use lote_types::model::{AccountId, FILES_METADATA, JobId, Owner, ScheduleId};
 use lote_types::spec::JobSpec;
@@ -25,17 +24,10 @@ pub struct AccessProperties {
 
 impl AccessProperties {
     pub fn of(job: &JobSpec) -> AccessProperties {
-        let extra_properties = &job.others;
-        let priority = job.priority;
-        // Fast path for long lists: most jobs have neither an owner nor a share flag.
-        if extra_properties.as_str().is_empty() {
-            return AccessProperties { priority, ..AccessProperties::default() };
-        }
-
         AccessProperties {
             owner: job.owner(),
-            is_shared: extra_properties.get(SHARE_PROPERTY).unwrap_or(false),
-            priority,
+            is_shared: job.others.is_shared(),
+            priority: job.priority,
         }
     }
 
@@ -107,7 +99,7 @@ pub(crate) fn authorize_new_job(principal: &Principal, spec: &mut JobSpec) -> Re
 pub(crate) fn check_sharing(job: &JobSpec) -> Result<(), Error> {
     let mut sent = job.metadata.iter().filter(|item| item.name == FILES_METADATA);
     let has_private_file = sent.any(|item| item.value.starts_with(PRIVATE_FILES_PREFIX));
-    if !has_private_file || !AccessProperties::of(job).is_shared {
+    if !has_private_file || !job.others.is_shared() {
         return Ok(());
     }
 

@@ -57,7 +57,7 @@ impl<'a> SpecCopier<'a> {
         if let Some(patch) = api.engine.read(|cluster| {
             change_resources::size_patch(cluster, self.old.account, &spec, &changes)
         })? {
-            spec = spec.patched(&patch);
+            spec = spec.patched(&patch)?;
         }
 
         // If tasks run as the caller, no other person may own the job, because an owner can start
@@ -357,7 +357,7 @@ fn reset_job(job: &mut JobSpec) {
     *met_dependencies = None;
     *description = None;
     *failure_limit = failure_limit.map(|limit| FailureLimit::new(limit.max));
-    others.set("enableAt", Value::Null);
+    others.clear_enable_at();
 }
 
 /// Removes what belongs only to the earlier run of a task.

@@ -9,7 +9,8 @@ use serde_json::{Map, Value};
 ///
 /// Every release stores, replicates and merges this text unchanged, returns it in responses, and
 /// sends a task's text to its host. Released versions keep some of Lote's own facts here, such
-/// as a job's owner. A new fact gets a typed field instead.
+/// as a job's owner, which [`crate::spec::properties`] parses. A new fact gets a field of the spec
+/// instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ExtraProperties(String);

@@ -8,7 +8,8 @@ mod tests;
 pub use named_files::{DifferenceKind, NamedFiles};
 
 use crate::model::Timestamp;
-use crate::spec::{is_default, stored_as_text};
+use crate::spec::is_default;
+use crate::stored_as_text;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

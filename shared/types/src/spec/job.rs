@@ -5,11 +5,10 @@ use super::folder_snapshot::Snapshot;
 use super::process::InheritedVariables;
 use super::slurm::SlurmJobOptions;
 use super::stored_job::{Project, StoredJob};
-use super::{PoolSpec, StartConditions, TaskSpec, is_default};
+use super::{JobProperties, PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
-    AllTasksAction, EnvironmentSetting, ExtraProperties, FaultRules, JobConstraints, JobId, JobKey,
-    MetadataItem, Owner, PoolId, RemoteChoice, Span, TaskConstraints, TaskFailureAction,
-    TaskResources,
+    AllTasksAction, EnvironmentSetting, FaultRules, JobConstraints, JobId, JobKey, MetadataItem,
+    Owner, PoolId, RemoteChoice, Span, TaskConstraints, TaskFailureAction, TaskResources,
 };
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
@@ -117,8 +116,9 @@ pub struct JobSpec {
     /// with [`JobSpec::owner`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub later_owner_id: Option<u32>,
+    /// The owner's name, `share`, `keep`, `hosts`, `enableAt`, and Azure's `networkConfiguration`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub others: ExtraProperties,
+    pub others: JobProperties,
 }
 stored_as_text!(JobSpec);
 
@@ -165,9 +165,6 @@ impl JobSpec {
     /// not keep a machine from other jobs.
     pub const LOWEST_PRIORITY: i16 = -1_000;
 
-    /// The property of `others` in which older releases keep the owner's name.
-    pub const OWNER: &str = "owner";
-
     pub fn project(&self) -> Option<&Project> {
         self.stored.as_ref()?.project.as_deref()
     }
@@ -179,13 +176,13 @@ impl JobSpec {
 
     /// Returns the job's owner; `None` if the account itself owns the job.
     pub fn owner(&self) -> Option<Owner> {
-        let name = self.others.get::<String>(JobSpec::OWNER).filter(|name| !name.is_empty())?;
+        let name = self.others.owner_name()?.to_string();
         Some(Owner { name, later_id: self.later_owner_id })
     }
 
     pub fn set_owner(&mut self, owner: Option<&Owner>) {
         if self.owner().as_ref() != owner {
-            self.others.set(JobSpec::OWNER, owner.map(|owner| owner.name.as_str()).into());
+            self.others.set_owner_name(owner.map(|owner| owner.name.as_str()));
             self.later_owner_id = owner.and_then(|owner| owner.later_id);
         }
     }
@@ -238,7 +235,7 @@ impl JobSpec {
             faults: FaultRules::default(),
             description: None,
             later_owner_id: None,
-            others: ExtraProperties::default(),
+            others: JobProperties::default(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Patches of specs. Each field of a patch that is `Some` replaces the spec's field of the same
 //! name.
 
+use super::properties::PropertyError;
 use super::slurm::SlurmJobOptions;
 use super::{AutoPool, JobSpec, PoolSpec, ScheduleSpec, StartTask, is_default};
 use crate::model::{
@@ -132,11 +133,12 @@ pub struct SchedulePatch {
 stored_as_text!(SchedulePatch);
 
 impl PoolSpec {
-    #[must_use]
-    pub fn patched(&self, patch: &PoolPatch) -> PoolSpec {
+    pub fn patched(&self, patch: &PoolPatch) -> Result<PoolSpec, PropertyError> {
         let mut spec = replace_properties(self, &PoolPatch { others: None, ..patch.clone() });
-        patch.others.iter().for_each(|others| spec.others.merge(others));
-        spec
+        if let Some(change) = &patch.others {
+            spec.others = spec.others.merged(change)?;
+        }
+        Ok(spec)
     }
 }
 
@@ -148,15 +150,16 @@ impl PoolRules {
 }
 
 impl JobSpec {
-    #[must_use]
-    pub fn patched(&self, patch: &JobPatch) -> JobSpec {
+    pub fn patched(&self, patch: &JobPatch) -> Result<JobSpec, PropertyError> {
         let mut spec =
             replace_properties(self, &JobPatch { others: None, auto_pool: None, ..patch.clone() });
-        patch.others.iter().for_each(|others| spec.others.merge(others));
+        if let Some(change) = &patch.others {
+            spec.others = spec.others.merged(change)?;
+        }
         if let (Some(current), Some(patched)) = (&mut spec.auto_pool, &patch.auto_pool) {
             current.keep_alive = patched.keep_alive;
         }
-        spec
+        Ok(spec)
     }
 }
 

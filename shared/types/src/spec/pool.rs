@@ -1,13 +1,12 @@
 //! The specification of a pool, as the user submits it (`pools-and-nodes.md` §4, §9).
 
-use super::is_default;
+use super::{PoolProperties, is_default};
 use crate::model::azure_names::AzureRoute;
-use crate::model::pools::node_system;
 use crate::model::pools::node_system::{NodeSystem, SystemChoice, SystemObstacle};
 use crate::model::pools::pool::CONTAINERS_METADATA;
 use crate::model::{
-    Container, EnvironmentSetting, ExtraProperties, FillType, JobOrder, MetadataItem,
-    PackageReference, PoolId, PoolRules, Registry, ResourceFile, Span, UserIdentity,
+    Container, EnvironmentSetting, FillType, JobOrder, MetadataItem, PackageReference, PoolId,
+    PoolRules, Registry, ResourceFile, Span, UserIdentity,
 };
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +62,7 @@ pub struct PoolSpec {
     /// Properties stored as raw JSON: `userAccounts`, `mountConfiguration`, and those that only
     /// apply in a cloud.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub others: ExtraProperties,
+    pub others: PoolProperties,
 }
 stored_as_text!(PoolSpec);
 
@@ -75,34 +74,22 @@ impl PoolSpec {
         self.follows_machines || (self.inter_node_communication && self.task_slots_per_node == 1)
     }
 
-    pub fn has_container_configuration(&self) -> bool {
-        let machine = self.others.get::<serde_json::Value>("virtualMachineConfiguration");
-        machine.is_some_and(|machine| !machine["containerConfiguration"].is_null())
-    }
-
     /// The operating system that the pool asks for; `None` if its nodes use the machine's own. The
     /// tasks of a pool for containers bring their systems with them.
-    pub fn system_name(&self) -> Option<String> {
+    pub fn system_name(&self) -> Option<&str> {
         if self.system == SystemChoice::Machine
             || self.follows_machines
-            || self.has_container_configuration()
+            || self.others.has_container_configuration()
         {
             return None;
         }
 
-        let machine = self.others.get::<serde_json::Value>("virtualMachineConfiguration")?;
-        machine["nodeAgentSKUId"].as_str().map(node_system::system_name)
+        self.others.agent_system()
     }
 
     /// The system for which a worker needs an image to get nodes of this pool.
-    pub fn required_system(&self) -> Option<String> {
+    pub fn required_system(&self) -> Option<&str> {
         if self.system == SystemChoice::Required { self.system_name() } else { None }
-    }
-
-    /// Whether the pool was given a managed identity.
-    pub fn has_identity(&self) -> bool {
-        let identity = self.others.get::<serde_json::Value>("identity").unwrap_or_default();
-        identity["type"].as_str().is_some_and(|kind| !kind.eq_ignore_ascii_case("none"))
     }
 
     /// Whether the pool's metadata lists the blob containers that its tasks may use.
@@ -134,7 +121,7 @@ impl PoolSpec {
             registries: Vec::new(),
             identity_opens_containers: false,
             metadata: Vec::new(),
-            others: ExtraProperties::default(),
+            others: PoolProperties::default(),
         }
     }
 }

@@ -104,7 +104,7 @@ pub fn full_pool() -> PoolSpec {
         packages: packages(),
         registries: registries(),
         metadata: metadata(),
-        others: r#"{"x":1}"#.into(),
+        others: r#"{"x":1}"#.parse().unwrap(),
         ..PoolSpec::new(PoolId::new("p").unwrap(), "size".into())
     }
 }
@@ -156,7 +156,7 @@ pub fn full_job() -> JobSpec {
         release: Some(Box::new(ReleaseTask { spec, max_wall_clock: span, retention: span })),
         environment: environment(),
         metadata: metadata(),
-        others: r#"{"owner":"anna"}"#.into(),
+        others: JobProperties::owned_by("anna"),
         ..JobSpec::new(JobId::new("j").unwrap(), PoolId::new("p").unwrap())
     }
 }
@@ -184,6 +184,36 @@ fn defaults_take_no_room() {
     assert_eq!(text(&JobPatch::default()), "{}");
 }
 
+#[test]
+fn a_format_with_named_fields_accepts_a_missing_and_an_unknown_member() {
+    #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
+    #[serde(remote = "Self")]
+    struct OlderRow {
+        count: u32,
+    }
+    stored_as_text!(OlderRow);
+
+    #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
+    #[serde(remote = "Self")]
+    struct NewerRow {
+        count: u32,
+        #[serde(default, skip_serializing_if = "is_default")]
+        is_marked: bool,
+    }
+    stored_as_text!(NewerRow);
+
+    // The number after the row shows that a reader also finds what follows it.
+    let older = codec::encode(1, &(OlderRow { count: 3 }, 7_u8)).unwrap();
+    let newer = codec::encode(1, &(NewerRow { count: 3, is_marked: true }, 7_u8)).unwrap();
+
+    let upgraded: (NewerRow, u8) = codec::decode(1, &older, codec::LIMIT_DEFAULT).unwrap();
+    assert_eq!(upgraded, (NewerRow { count: 3, is_marked: false }, 7));
+    assert_eq!(codec::encode(1, &upgraded).unwrap(), older);
+
+    let downgraded: (OlderRow, u8) = codec::decode(1, &newer, codec::LIMIT_DEFAULT).unwrap();
+    assert_eq!(downgraded, (OlderRow { count: 3 }, 7));
+}
+
 /// These texts are in users' data and in the running hash. A renamed field or variant, also of a
 /// type in `model`, would change them.
 #[test]
@@ -199,7 +229,7 @@ fn the_stored_text_never_changes() {
 #[test]
 fn a_patch_replaces_the_members_that_it_names() {
     let pool = full_pool();
-    assert_eq!(pool.patched(&PoolPatch::default()), pool);
+    assert_eq!(pool.patched(&PoolPatch::default()).unwrap(), pool);
     let patch = PoolPatch {
         start_task: Some(None),
         metadata: Some(Vec::new()),
@@ -223,10 +253,10 @@ fn a_patch_replaces_the_members_that_it_names() {
         fill_type: FillType::Spread,
         job_order: JobOrder::None,
         inter_node_communication: false,
-        others: r#"{"x":1,"y":2}"#.into(),
+        others: r#"{"x":1,"y":2}"#.parse().unwrap(),
         ..pool.clone()
     };
-    assert_eq!(pool.patched(&patch), expected);
+    assert_eq!(pool.patched(&patch).unwrap(), expected);
 }
 
 #[test]
@@ -238,5 +268,5 @@ fn of_an_auto_pool_a_patch_changes_only_whether_it_stays() {
     let patch =
         JobPatch { priority: Some(0), auto_pool: Some(Box::new(sent)), ..JobPatch::default() };
     let auto_pool = Some(Box::new(AutoPool { keep_alive: false, ..*auto }));
-    assert_eq!(job.patched(&patch), JobSpec { priority: 0, auto_pool, ..job });
+    assert_eq!(job.patched(&patch).unwrap(), JobSpec { priority: 0, auto_pool, ..job });
 }

@@ -7,7 +7,7 @@ use crate::model::{
     JobId, MetadataItem, NodeKey, PoolId, Recurrence, Resources, ScheduleId, Span, TaskConstraints,
     TaskFailureAction, TaskResources,
 };
-use crate::spec::{self, PoolLifetime};
+use crate::spec::{self, JobProperties, PoolLifetime};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct JobCold {
     display_name: Option<String>,
     environment: Vec<EnvironmentSetting>,
     metadata: Vec<MetadataItem>,
-    echo: ExtraProperties,
+    echo: JobProperties,
 }
 
 /// A job field that the old format stores separately. Today `SchedulingError`,

@@ -4,7 +4,7 @@ use super::task::StartTask;
 use crate::model::{
     ExtraProperties, FillType, JobOrder, MetadataItem, PackageReference, PoolId, Registry, Span,
 };
-use crate::spec;
+use crate::spec::{self, PoolProperties};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub struct PoolCold {
     display_name: Option<String>,
     start_task: Option<StartTask>,
     metadata: Vec<MetadataItem>,
-    echo: ExtraProperties,
+    echo: PoolProperties,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -68,7 +68,7 @@ mod tests {
         assert_eq!((&released.slurm, released.slurm_options().as_deref()), (&None, Some(&options)));
         assert_eq!(both.slurm_options().as_deref(), Some(&commented("old")));
         for spec in [plain, new, released, both] {
-            let changed = spec.patched(&spec.patch_of_order(commented("new")));
+            let changed = spec.patched(&spec.patch_of_order(commented("new"))).unwrap();
             assert_eq!(changed.slurm_options().as_deref(), Some(&commented("new")));
         }
     }

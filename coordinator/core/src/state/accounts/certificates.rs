@@ -35,7 +35,7 @@ impl Cluster {
         thumbprint: &'a str,
     ) -> impl Iterator<Item = String> + 'a {
         let refers_to_certificate = move |key| {
-            self.pool(key).is_some_and(|pool| pool.spec.others.as_str().contains(thumbprint))
+            self.pool(key).is_some_and(|pool| pool.spec.others.text().as_str().contains(thumbprint))
         };
         self.pools(account, None)
             .filter(move |pool| refers_to_certificate(pool.key))
@@ -65,7 +65,7 @@ mod tests {
         assert_eq!(code(w.act(keep())), RefusalCode::CertificateStateActive);
         let mut spec = pool_spec("p", 0, 1);
         let others = format!(r#"{{"certificateReferences":[{{"thumbprint":"{thumbprint}"}}]}}"#);
-        spec.others = others.as_str().into();
+        spec.others = others.parse().unwrap();
         w.ok(Action::PoolAdd { spec: Box::new(spec) });
         w.ok(delete());
         let failed =

@@ -109,8 +109,8 @@ impl Cluster {
             (CursorKey::Node(node), CursorOperation::Node(operation)) => {
                 self.end_node_runs_batch(context, node, operation, &mut record.position)
             }
-            (CursorKey::PowerCut(host), CursorOperation::PowerCut { since }) => {
-                self.power_cut_slice(context, host, since, &mut record.position)
+            (CursorKey::PowerCut(host), CursorOperation::PowerCut(period)) => {
+                self.power_cut_slice(context, host, period.since, &mut record.position)
             }
             (CursorKey::Node(_) | CursorKey::PowerCut(_), _) => true,
             (CursorKey::Deliveries(job), _) => self.notify_dependants(context, job),

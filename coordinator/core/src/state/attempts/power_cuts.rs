@@ -16,7 +16,7 @@ use crate::state::events::TaskEventKind;
 use crate::state::records::{JobRecord, TaskPlace, TaskRecord};
 use crate::state::stored_formats::since::POWER_CUTS;
 use crate::state::subjects::jobs::indexed_job::IndexedJob;
-use crate::state::subjects::operations::cursors::{CursorOperation, CursorRecord};
+use crate::state::subjects::operations::cursors::{CursorOperation, CursorRecord, UnsyncedPeriod};
 use lote_types::model::{
     FailureInfo, HostKey, JobKey, JobState, NodeKey, TaskKey, TaskResult, Timestamp,
 };
@@ -59,7 +59,7 @@ impl Cluster {
     ) {
         if self.version() >= POWER_CUTS {
             let key = CursorKey::PowerCut(host);
-            let work = CursorOperation::PowerCut { since };
+            let work = CursorOperation::PowerCut(UnsyncedPeriod { since });
             self.advance_cursor(context, CursorRecord { key, position: 0, work });
         }
     }

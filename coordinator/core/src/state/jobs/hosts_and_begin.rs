@@ -1,14 +1,13 @@
 //! Two optional job settings: the time at which a disabled job is enabled, and the hosts it may
-//! use. The spec stores both as JSON text.
+//! use.
 
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::stored_formats::since;
-use crate::state::subjects::jobs::indexed_job::{ENABLE_AT_PROPERTY, IndexedJob};
+use crate::state::subjects::jobs::indexed_job::IndexedJob;
 use crate::state::subjects::pools::indexed_node::IndexedNode;
 use lote_types::model::JobKey;
-use serde_json::Value;
 
 impl Cluster {
     /// Whether the node is on a host that the job may use.
@@ -43,8 +42,7 @@ impl Cluster {
         job: &IndexedJob,
         node: &IndexedNode,
     ) -> bool {
-        let Some(choice) =
-            job.hosts_and_start.hosts.as_ref().filter(|_| self.version() >= since::HOST_CHOICE)
+        let Some(choice) = job.host_choice().filter(|_| self.version() >= since::HOST_CHOICE)
         else {
             return true;
         };
@@ -53,24 +51,15 @@ impl Cluster {
         host.is_some_and(|host| choice.admits(&host.name, &host.capacity))
     }
 
-    /// Parses a job's host choice and start time again after its spec has changed.
-    pub(super) fn refresh_hosts_and_start(&mut self, context: &mut ApplyContext, key: JobKey) {
-        if self.jobs.refresh_hosts_and_start(key) {
-            context.dispatch.extend(self.pool_of(key));
-        }
-    }
-
     /// Clears the start time of a job that was enabled, so that it stays disabled if it is disabled
     /// later.
     pub(super) fn clear_enable_at(&mut self, context: &mut ApplyContext, key: JobKey) {
         let is_supported = self.version() >= since::START_TIMES;
-        if is_supported
-            && self.jobs.get(&key).is_some_and(|job| job.hosts_and_start.enable_at.is_some())
-        {
+        if is_supported && self.job(key).is_some_and(|job| job.spec.others.enable_at().is_some()) {
             self.jobs.change(context, key, JobRowChange::Description, |job| {
-                job.spec_mut().others.set(ENABLE_AT_PROPERTY, Value::Null);
+                job.spec_mut().others.clear_enable_at();
             });
-            self.refresh_hosts_and_start(context, key);
+            context.dispatch.extend(self.pool_of(key));
         }
     }
 }
@@ -85,7 +74,7 @@ mod tests {
 
     fn job(w: &mut World, others: &str) {
         let mut spec = job_spec("j", "p");
-        spec.others = ExtraProperties::from(others);
+        spec.others = others.parse().unwrap();
         w.job_with(spec);
     }
 

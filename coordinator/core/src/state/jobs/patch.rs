@@ -1,19 +1,17 @@
 //! Changes to the spec of a job that exists (`jobs-and-tasks.md` §3).
 
 use super::auto_pools::check_auto_pool_patch;
-use super::retention;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::applying::stored_message::StoredMessage;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::Precondition;
-use crate::state::people;
 use crate::state::persistence::spec_rows::JobRowChange;
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::stored_formats::since;
 use lote_types::model::{AllTasksAction, JobId, JobKey, JobState, TaskKey, TaskResources};
-use lote_types::spec::JobPatch;
+use lote_types::spec::{JobPatch, JobProperties};
 use std::sync::Arc;
 
 /// Whether the patch is allowed on a completed job: it changes only who may read the job, or
@@ -22,11 +20,7 @@ fn applies_to_completed_job(patch: &JobPatch) -> bool {
     let Some(properties) = &patch.others else { return false };
     let changes_only_properties =
         *patch == JobPatch { others: Some(properties.clone()), ..JobPatch::default() };
-    changes_only_properties
-        && properties
-            .members()
-            .keys()
-            .all(|name| [people::SHARE_PROPERTY, retention::KEEP].contains(&name.as_str()))
+    changes_only_properties && JobProperties::changes_only_share_or_keep(properties)
 }
 
 /// Refuses the changes that the job's state or its spec forbids.
@@ -85,8 +79,11 @@ impl Cluster {
         let mut spec = record.spec.patched(&JobPatch {
             pool: patch.pool.clone().filter(|_| changes_pool),
             ..patch.clone()
-        });
-        people::keep_owner(&record.spec, &mut spec);
+        })?;
+        // A job's owner never changes.
+        spec.set_owner(record.spec.owner().as_ref());
+        let changes_hosts_or_start = spec.others.hosts() != record.spec.others.hosts()
+            || spec.others.enable_at() != record.spec.others.enable_at();
         let changes_auto_pool = spec.auto_pool != record.spec.auto_pool;
 
         if let Some(request) = &patch.request {
@@ -114,7 +111,9 @@ impl Cluster {
 
         if patch.metadata.is_some() || patch.others.is_some() {
             self.jobs.store(context, key, JobRowChange::Description);
-            self.refresh_hosts_and_start(context, key);
+        }
+        if changes_hosts_or_start {
+            context.dispatch.extend(self.pool_of(key));
         }
         if patch.constraints.is_some() {
             self.terminate_if_expired(context, key);

@@ -8,9 +8,6 @@ use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AccountId, JobKey, JobState, Timestamp};
 use std::collections::BTreeSet;
 
-/// Name of the job property (in [`lote_types::model::ExtraProperties`]) that exempts the
-/// job from automatic deletion.
-pub const KEEP: &str = "keep";
 /// Minimum retention time, in milliseconds: users must be able to see how their jobs ended.
 pub(crate) const RETENTION_MIN_MS: u64 = 60 * 60 * 1_000;
 
@@ -79,7 +76,7 @@ impl Cluster {
 impl JobRecord {
     /// Whether the job is marked with `--keep`.
     pub fn is_kept(&self) -> bool {
-        self.spec.others.get(KEEP).unwrap_or(false)
+        self.spec.others.is_kept()
     }
 }
 
@@ -88,7 +85,6 @@ mod tests {
     use super::*;
     use crate::state::Action;
     use crate::state::testing::*;
-    use lote_types::model::ExtraProperties;
 
     #[test]
     fn jobs_go_some_time_after_their_end_unless_they_are_kept() {
@@ -97,7 +93,7 @@ mod tests {
         w.job("old", "p");
         w.job_with({
             let mut spec = job_spec("kept", "p");
-            spec.others = ExtraProperties::from(r#"{"keep":true}"#);
+            spec.others.mark_kept();
             spec
         });
         w.job("open", "p");

@@ -110,8 +110,7 @@ impl Cluster {
             _ => {
                 let after: Vec<JobDependency> =
                     job.awaited.iter().map(JobDependency::from).collect();
-                let not_before =
-                    self.jobs.get(&job.key).and_then(|job| job.hosts_and_start.enable_at);
+                let not_before = job.spec.others.enable_at();
                 let hold = UserHold::of_job(after.is_empty() && not_before.is_none());
                 Cow::Owned(StartConditions {
                     hold,

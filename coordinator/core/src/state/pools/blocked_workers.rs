@@ -69,7 +69,7 @@ impl Cluster {
         }
 
         let pool = self.pool_by_id(job.record.account, &job.record.spec.pool)?;
-        let choice = job.hosts_and_start.hosts.as_ref();
+        let choice = job.host_choice();
 
         let would_help = |host: &HostRecord| {
             choice.is_none_or(|choice| choice.admits(&host.name, &host.capacity))

@@ -18,16 +18,16 @@ impl Cluster {
     /// Why a node of this pool has no system of its own on this host; `None` if nothing but an offer
     /// of images is lacking.
     pub fn system_obstacle(&self, host: HostKey, pool: &PoolRecord) -> Option<SystemObstacle> {
-        if pool.spec.has_container_configuration() {
+        if pool.spec.others.has_container_configuration() {
             return Some(SystemObstacle::ContainerPool);
         }
         let Some(name) = pool.spec.system_name() else { return Some(SystemObstacle::NotRequested) };
 
         let capacity = &self.host(host)?.capacity;
-        if capacity.offered_system(&name).is_some() {
+        if capacity.offered_system(name).is_some() {
             return Some(SystemObstacle::OlderNode);
         }
-        capacity.offers_systems().then_some(SystemObstacle::NotOffered(name))
+        capacity.offers_systems().then(|| SystemObstacle::NotOffered(name.to_owned()))
     }
 
     /// Whether a task of this pool may run in a system other than its machine's.
@@ -51,8 +51,8 @@ impl Cluster {
     pub fn unoffered_system(&self, pool: &PoolRecord) -> Option<String> {
         let name = pool.spec.required_system()?;
         let mut joined = self.hosts().filter(|host| host.state == HostState::Joined);
-        let is_offered = joined.any(|host| host.capacity.offered_system(&name).is_some());
-        (!is_offered).then_some(name)
+        let is_offered = joined.any(|host| host.capacity.offered_system(name).is_some());
+        (!is_offered).then(|| name.to_owned())
     }
 
     /// Whether the pool requires a system for which the host has no image.
@@ -66,19 +66,14 @@ impl Cluster {
     /// a node's own system may be refused the shares.
     pub(crate) fn lacks_preferred_system(&self, host: HostKey, pool: &PoolRecord) -> bool {
         let start_task = pool.spec.start_task.as_ref();
-        let has_mounts = || {
-            let mounts = pool.spec.others.get::<Vec<serde_json::Value>>("mountConfiguration");
-            mounts.is_some_and(|mounts| !mounts.is_empty())
-        };
-
         start_task.is_some_and(|task| task.user_identity.is_admin())
-            && !has_mounts()
+            && !pool.spec.others.has_mounts()
             && self.offered_system(host, pool.key).is_none()
     }
 
     fn offered_system(&self, host: HostKey, pool: PoolKey) -> Option<NodeSystem> {
         let name = self.pool(pool)?.spec.system_name()?;
-        self.host(host)?.capacity.offered_system(&name)
+        self.host(host)?.capacity.offered_system(name)
     }
 
     /// Records the system of a node that has just been placed on its host. A reimaged node cannot

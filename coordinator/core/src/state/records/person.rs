@@ -8,5 +8,5 @@ pub type Person = Option<Arc<str>>;
 
 /// The owner of a job with this spec.
 pub fn owner_of(spec: &JobSpec) -> Person {
-    spec.owner().map(|owner| owner.name.into())
+    spec.others.owner_name().cloned()
 }

@@ -23,7 +23,7 @@ use self::account_jobs::{AccountJobs, QueuedCounts};
 use self::element_numbers::ElementNumbers;
 use self::failures::FailureIndex;
 use self::followers::{FollowerEntry, Followers};
-use self::indexed_job::{IndexedJob, JobHostsAndStart};
+use self::indexed_job::IndexedJob;
 use self::search_index::{EndTime, end_time};
 use self::unfit_hosts::UnfitHosts;
 use crate::state::applying::apply_context::ApplyContext;
@@ -80,7 +80,7 @@ impl JobIndexEntry {
         let record = &job.record;
         let key = record.key;
         let is_disabled = record.state == JobState::Disabled;
-        let enable_at = job.hosts_and_start.enable_at.filter(|_| is_disabled);
+        let enable_at = record.spec.others.enable_at().filter(|_| is_disabled);
 
         JobIndexEntry {
             deadlines: [
@@ -176,7 +176,6 @@ impl Jobs {
 
     fn insert(&mut self, mut job: Box<IndexedJob>) -> Result<(), LoadError> {
         job.owner = owner_of(&job.record.spec);
-        job.hosts_and_start = JobHostsAndStart::from_spec(&job.record.spec);
 
         let record = &job.record;
         let key = record.key;
@@ -216,17 +215,6 @@ impl Jobs {
         if let Some(job) = self.by_key.get_mut(&key) {
             job.store(context, rows);
         }
-    }
-
-    /// Parses a job's host choice and start time again, and returns whether they have changed.
-    pub fn refresh_hosts_and_start(&mut self, key: JobKey) -> bool {
-        let Some(job) = self.get(&key) else { return false };
-        let parsed = JobHostsAndStart::from_spec(&job.record.spec);
-        let has_changed = parsed != job.hosts_and_start;
-        if has_changed {
-            self.update(key, |job| job.hosts_and_start = parsed);
-        }
-        has_changed
     }
 
     fn update(&mut self, key: JobKey, change: impl FnOnce(&mut IndexedJob)) {

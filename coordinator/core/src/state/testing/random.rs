@@ -476,7 +476,7 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
                 spec.on_all_tasks_complete = AllTasksAction::TerminateJob;
             }
             if let Some(owner) = ["anna", "ben"].get(usize::from(b % 4)) {
-                spec.others = ExtraProperties::from(format!(r#"{{"owner":"{owner}"}}"#).as_str());
+                spec.others = JobProperties::owned_by(owner);
             }
             if b.is_multiple_of(5) {
                 spec.on_task_failure = TaskFailureAction::PerformExitOptionsJobAction;

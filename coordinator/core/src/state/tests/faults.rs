@@ -6,7 +6,7 @@ use crate::state::testing::*;
 use crate::state::{Action, TaskPlace};
 use lote_types::model::*;
 use lote_types::protocol::host::PROTOCOL_LABEL;
-use lote_types::spec::JobSpec;
+use lote_types::spec::{JobProperties, JobSpec};
 
 /// A pool with one node of four slots on each of `hosts` workers, which speak the current protocol.
 pub(super) fn lab(hosts: usize) -> (World, Vec<NodeKey>) {
@@ -33,9 +33,7 @@ pub(super) fn rejoin(w: &mut World, host: HostKey, boot: u64) {
 
 /// A job of this person, with one task.
 pub(super) fn task_of(w: &mut World, person: &str, faults: FaultRules) -> TaskKey {
-    let others = ExtraProperties::from(
-        format!(r#"{{"{}":"{person}"}}"#, crate::state::people::OWNER_PROPERTY).as_str(),
-    );
+    let others = JobProperties::owned_by(person);
     w.job_with(JobSpec { faults, others, ..job_spec(person, "p") });
     w.task(person, "t")
 }

@@ -265,6 +265,23 @@ fn spec_j_j14_a_completed_job_only_takes_a_delete() {
 }
 
 #[test]
+fn a_patch_neither_changes_the_owner_nor_stores_a_fact_that_cannot_be_parsed() {
+    let mut w = World::new();
+    w.pool("p", 1, 1);
+    w.job_of("anna", "j", 1, Resources::default());
+    let others = |text: &str| JobPatch { others: Some(text.into()), ..JobPatch::default() };
+
+    for text in [r#"{"owner":7}"#, r#"{"hosts":"n1"}"#, "no JSON"] {
+        assert_eq!(code(patch(&mut w, "j", others(text))), RefusalCode::InvalidPropertyValue);
+    }
+    patch(&mut w, "j", others(r#"{"owner":"ben","keep":true}"#)).unwrap();
+
+    let expected = r#"{"keep":true,"owner":"anna"}"#.parse().unwrap();
+    assert_eq!(w.job_record("j").spec.others, expected);
+    assert_eq!(w.reload().digest(), w.cluster.digest());
+}
+
+#[test]
 fn spec_j_j17_the_wall_clock_counts_from_creation() {
     let mut w = World::new();
     w.pool("p", 1, 1);

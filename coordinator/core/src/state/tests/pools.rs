@@ -240,7 +240,7 @@ fn members_without_effect_change_with_nodes() {
     w.pool("p", 1, 1);
     let others = |text: &str| PoolPatch { others: Some(text.into()), ..PoolPatch::default() };
     patch_pool(&mut w, "p", others(r#"{"resourceTags":{"a":"b"},"userAccounts":null}"#)).unwrap();
-    assert_eq!(w.pool_record("p").spec.others, r#"{"resourceTags":{"a":"b"}}"#.into());
+    assert_eq!(w.pool_record("p").spec.others.text().as_str(), r#"{"resourceTags":{"a":"b"}}"#);
     let accounts = others(r#"{"userAccounts":[]}"#);
     assert_eq!(code(patch_pool(&mut w, "p", accounts)), RefusalCode::OperationNotValidOnPool);
 }
@@ -280,12 +280,12 @@ fn spec_p_p9_single_nodes_are_removed() {
 fn other_members_are_merged() {
     let mut w = World::new();
     let mut spec = pool_spec("p", 0, 1);
-    spec.others = r#"{"a":1,"b":{"c":2}}"#.into();
+    spec.others = r#"{"a":1,"b":{"c":2}}"#.parse().unwrap();
     w.pool_with(spec);
     let patch = PoolPatch { others: Some(r#"{"b":3,"d":4}"#.into()), ..PoolPatch::default() };
     patch_pool(&mut w, "p", patch).unwrap();
     let merged = &w.pool_record("p").spec.others;
-    assert_eq!(*merged, r#"{"a":1,"b":3,"d":4}"#.into());
+    assert_eq!(merged.text().as_str(), r#"{"a":1,"b":3,"d":4}"#);
 }
 
 #[test]

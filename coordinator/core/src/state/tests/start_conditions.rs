@@ -243,7 +243,7 @@ fn singletons_of_one_name_and_owner_run_one_after_the_other() {
     for (id, owner) in [("one", "anna"), ("other", "ben"), ("two", "anna"), ("three", "anna")] {
         let spec = JobSpec {
             display_name: Some("fit".to_owned()),
-            others: ExtraProperties::from(format!(r#"{{"owner":"{owner}"}}"#).as_str()),
+            others: JobProperties::owned_by(owner),
             ..spec(
                 id,
                 after([JobDependency::new(DependencyTarget::Singleton, DependencyEvent::Ended)]),

@@ -9,7 +9,7 @@ use crate::api::batch::errors::Error;
 use lote_types::model::{
     AllTasksAction, DisableTasks, JobConstraints, JobId, PoolId, TaskFailureAction,
 };
-use lote_types::spec::{AutoPool, JobPatch, JobSpec, PoolLifetime};
+use lote_types::spec::{AutoPool, JobPatch, JobProperties, JobSpec, PoolLifetime};
 
 /// Job properties stored as raw JSON (`ExtraProperties`). The owner is not
 /// listed: it is derived from the caller.
@@ -86,7 +86,7 @@ pub fn spec(job: &mut ValidatedObject, id: JobId) -> Result<JobSpec, Error> {
         environment: environment(job, "commonEnvironmentSettings")?,
         inherited_variables: None,
         metadata: metadata(job)?,
-        others: job.extra_properties(&EXTRA_PROPERTIES),
+        others: JobProperties::parse(job.extra_properties(&EXTRA_PROPERTIES))?,
     })
 }
 

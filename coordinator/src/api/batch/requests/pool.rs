@@ -7,7 +7,7 @@ use crate::api::batch::errors::{Code, Error};
 use lote_core::state::pools::per_machine_pools;
 use lote_core::state::pools::per_machine_pools::WHOLE_MACHINE;
 use lote_types::model::{DeallocationOption, FillType, JobOrder, PoolId, Registry, Span};
-use lote_types::spec::{PoolPatch, PoolSpec};
+use lote_types::spec::{PoolPatch, PoolProperties, PoolSpec};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -113,7 +113,7 @@ pub fn spec(pool: &mut ValidatedObject, id: PoolId) -> Result<PoolSpec, Error> {
         registries,
         identity_opens_containers: false,
         metadata: metadata(pool)?,
-        others: pool.extra_properties(&EXTRA_PROPERTIES),
+        others: PoolProperties::parse(pool.extra_properties(&EXTRA_PROPERTIES))?,
     })
 }
 

@@ -53,7 +53,7 @@ fn an_image_id_is_served_unless_its_node_agent_is_for_windows() {
 
             let spec = pool::add(&body).unwrap();
             assert_eq!(spec.image_servable, is_served, "{property} {agent}");
-            assert_eq!(spec.others.get("virtualMachineConfiguration"), Some(machine));
+            assert_eq!(spec.others.text().get("virtualMachineConfiguration"), Some(machine));
         }
     }
 }
@@ -74,7 +74,7 @@ fn a_plain_pool_gets_every_default() {
         ..PoolSpec::new(PoolId::new("Pool-1").unwrap(), "Standard_A1_v2".into())
     };
     assert_eq!(spec, expected);
-    let machine: Value = spec.others.get("virtualMachineConfiguration").unwrap();
+    let machine: Value = spec.others.text().get("virtualMachineConfiguration").unwrap();
     assert_eq!(machine["imageReference"]["version"], "latest");
 }
 
@@ -233,7 +233,7 @@ fn what_only_a_cloud_can_use_is_kept_without_secrets() {
             "endpointConfiguration": {"inboundNATPools": []},
         },
     });
-    let others = pool::add(&with(pool_body(), more)).unwrap().others;
+    let others = pool::add(&with(pool_body(), more)).unwrap().others.text().clone();
     assert!(!others.as_str().contains("hush"), "{others:?}");
     let others = others.members();
     assert_eq!(others["upgradePolicy"]["mode"], "manual");

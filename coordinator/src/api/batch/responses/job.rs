@@ -69,11 +69,8 @@ pub(crate) fn write_spec(object: &mut ObjectWriter, version: &str, spec: &JobSpe
     write_metadata(object, &spec.metadata);
     // `enableAt` is Lote's extension to Azure's jobs; earlier releases stored the begin time in it.
     let not_before = spec.start.as_ref().and_then(|start| start.not_before);
-    object.maybe_time(
-        "enableAt",
-        not_before.filter(|_| spec.others.get::<String>("enableAt").is_none()),
-    );
-    object.echo(spec.others.as_str());
+    object.maybe_time("enableAt", not_before.filter(|_| spec.others.enable_at().is_none()));
+    object.echo(spec.others.text().as_str());
 }
 
 /// Writes the counts of tasks by state, and of the slots they need.

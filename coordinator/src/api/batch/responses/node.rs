@@ -57,13 +57,17 @@ pub fn write(object: &mut ObjectWriter, base: &str, node: &NodeView) {
     });
 
     object.boolean("isDedicated", record.dedicated);
-    object.echo(&endpoint_configuration(&node.pool_spec.others, &node.address, node.login_port));
+    object.echo(&endpoint_configuration(
+        node.pool_spec.others.text(),
+        &node.address,
+        node.login_port,
+    ));
     object.object("nodeAgentInfo", |object| {
         object.text("version", &node.software);
         object.time("lastUpdateTime", record.booted.unwrap_or(record.allocated));
     });
     object.object("virtualMachineInfo", |object| {
-        if let Some(image) = image_reference(&node.pool_spec.others) {
+        if let Some(image) = image_reference(node.pool_spec.others.text()) {
             object.echo(&image);
         }
     });

@@ -78,7 +78,7 @@ fn write_settings(object: &mut ObjectWriter, version: &str, spec: &PoolSpec) {
 
     write_packages(object, &spec.packages);
     write_metadata(object, &spec.metadata);
-    object.echo(spec.others.as_str());
+    object.echo(spec.others.text().as_str());
 }
 
 fn write_auto_scale(object: &mut ObjectWriter, settings: Option<&AutoScale>) {

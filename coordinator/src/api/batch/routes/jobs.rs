@@ -195,7 +195,7 @@ async fn apply_patch(call: &BatchCall<'_>, patch: JobPatch) -> Result<BatchRespo
     // The read catches up first, so that a coordinator which lags does not miss a new job.
     call.read(|cluster| {
         let record = cluster.job_by_id(call.account, &job);
-        record.map_or(Ok(()), |record| check_sharing(&record.spec.patched(&patch)))
+        record.map_or(Ok(()), |record| check_sharing(&record.spec.patched(&patch)?))
     })
     .await??;
 

@@ -143,6 +143,7 @@ async fn requested_extensions(call: &BatchCall<'_>) -> Result<Vec<Value>, Error>
         .await??
         .pool_spec
         .others
+        .text()
         .get("virtualMachineConfiguration")
         .unwrap_or_default();
 

@@ -76,15 +76,11 @@ fn visible_properties(call: &BatchCall) -> Option<Select> {
 /// Writes a pool. Users with personal tokens see only Lote's own metadata and the image of the VM
 /// configuration, because the rest can contain keys.
 fn write(object: &mut ObjectWriter, call: &BatchCall, pool: &BatchPoolView) {
-    const MACHINE: &str = "virtualMachineConfiguration";
     let redacted = call.needs(Right::Operate).is_err().then(|| {
         let mut pool = pool.clone();
         let spec = Arc::make_mut(&mut pool.record.spec);
         spec.metadata.retain(|item| item.name.starts_with("lote-"));
-        if let Some(mut machine) = spec.others.get::<serde_json::Map<_, _>>(MACHINE) {
-            machine.retain(|name, _| ["imageReference", "nodeAgentSKUId"].contains(&name.as_str()));
-            spec.others.set(MACHINE, machine.into());
-        }
+        spec.others.redact_machine();
         pool
     });
 
@@ -105,7 +101,7 @@ pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let mut spec = requests::add(&call.body)?;
     spec.uses_azure_names = call.uses_azure_names();
     spec.system = super::pool_systems::choose(call)?;
-    certificates::check_references(call, &spec.others).await?;
+    certificates::check_references(call, spec.others.text()).await?;
     let pool_url = url(call, spec.id.as_str());
     let outcome = call.propose(Action::PoolAdd { spec: Box::new(spec) }).await?;
     Ok(created_response(&outcome, pool_url))

@@ -260,7 +260,7 @@ async fn old_jobs_are_deleted_with_files_that_no_other_names() {
         let mut spec = job_spec(id, "p");
         spec.metadata =
             vec![MetadataItem { name: FILES_METADATA.to_owned(), value: files.to_owned() }];
-        spec.others = others.into();
+        spec.others = others.parse().unwrap();
         w.job_with(spec);
         w.terminate(id).unwrap();
     }

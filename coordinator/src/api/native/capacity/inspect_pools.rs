@@ -140,7 +140,7 @@ fn describe_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
             .collect(),
         no_room: explain_no_capacity(cluster, pool),
         can_resize_again: can_resize_again(cluster, pool),
-        required_system: pool.spec.required_system(),
+        required_system: pool.spec.required_system().map(str::to_owned),
         lacks_image: cluster.unoffered_system(pool).is_some(),
         lacks_shares: pool_mounts::are_withheld(cluster, pool),
         shares: pool_mounts::share_names(pool),

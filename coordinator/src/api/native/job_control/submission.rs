@@ -342,7 +342,7 @@ fn check_image(
 
     match cluster
         .pool_by_id(account, &job.pool)
-        .filter(|pool| !pool.spec.has_container_configuration())
+        .filter(|pool| !pool.spec.others.has_container_configuration())
     {
         None => Ok(()),
         Some(pool) => Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(

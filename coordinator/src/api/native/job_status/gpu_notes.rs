@@ -5,7 +5,7 @@ use crate::engine::Engine;
 use crate::sled_store;
 use lote_core::state::query::WaitReason;
 use lote_core::state::{Cluster, JobRecord};
-use lote_types::model::{FaultSubject, HostChoice, JobKey, Machine, SEES_NO_GPU_PROPERTY};
+use lote_types::model::{FaultSubject, JobKey, Machine, SEES_NO_GPU_PROPERTY};
 use std::collections::BTreeSet;
 
 /// Maximum number of withheld GPUs that the reason of a wait names.
@@ -39,13 +39,13 @@ pub(super) fn describe_withheld_gpus(
         return Vec::new();
     }
 
-    let choice: HostChoice = job.spec.others.get("hosts").unwrap_or_default();
+    let choice = job.spec.others.hosts();
     let keys: BTreeSet<_> = cluster.nodes_of(pool.key, None).map(|node| node.host).collect();
     let hosts = keys
         .into_iter()
         .filter(|host| cluster.is_place_of_job(*host, job.key))
         .filter_map(|host| cluster.host(host))
-        .filter(|host| choice.admits(&host.name, &host.capacity));
+        .filter(|host| choice.is_none_or(|choice| choice.admits(&host.name, &host.capacity)));
 
     let mut notes = Vec::new();
     for host in hosts {
@@ -77,12 +77,12 @@ pub(in crate::api::native) fn warning_about_shares(
         return None;
     }
 
-    let choice: HostChoice = job.spec.others.get("hosts").unwrap_or_default();
+    let choice = job.spec.others.hosts();
     let mut large_enough = cluster
         .nodes_of(pool.key, None)
         .filter(|node| cluster.is_place_of_job(node.host, job.key))
         .filter_map(|node| cluster.host(node.host))
-        .filter(|host| choice.admits(&host.name, &host.capacity))
+        .filter(|host| choice.is_none_or(|choice| choice.admits(&host.name, &host.capacity)))
         .filter(|host| Machine::of(&host.capacity).is_some_and(|machine| machine.has.gpus >= gpus))
         .peekable();
     let name = large_enough.peek()?.name.clone();

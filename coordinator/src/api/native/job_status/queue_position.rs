@@ -123,8 +123,7 @@ pub async fn estimate_positions(
 mod tests {
     use super::*;
     use lote_core::state::testing::*;
-    use lote_types::model::ExtraProperties;
-    use serde_json::json;
+    use lote_types::spec::JobProperties;
 
     #[test]
     fn people_take_turns_for_their_places() {
@@ -132,7 +131,7 @@ mod tests {
         let pool = w.pool("p", 1, 1);
         let mut job = |id: &str, owner: &str| {
             let mut spec = job_spec(id, "p");
-            spec.others = ExtraProperties::from(json!({ "owner": owner }).to_string().as_str());
+            spec.others = JobProperties::owned_by(owner);
             let key = w.job_with(spec);
             w.task(id, "t");
             key

@@ -8,7 +8,8 @@ fn pool_of_two(choice: SystemChoice) -> Rig {
     Rig::new(2, |spec| {
         spec.system = choice;
         let machine = json!({ "nodeAgentSKUId": "batch.node.el 9" });
-        spec.others.set("virtualMachineConfiguration", machine);
+        spec.others =
+            json!({ "virtualMachineConfiguration": machine }).to_string().parse().unwrap();
     })
 }
 
@@ -63,8 +64,9 @@ fn a_start_task_that_wants_root_goes_where_its_system_is_offered() {
             spec.start_task = Some(StartTask { user_identity, ..StartTask::default() });
             spec.system = SystemChoice::IfOffered;
             let machine = json!({ "nodeAgentSKUId": "batch.node.el 9" });
-            spec.others.set("virtualMachineConfiguration", machine);
-            spec.others.set("mountConfiguration", mounts);
+            let others =
+                json!({ "virtualMachineConfiguration": machine, "mountConfiguration": mounts });
+            spec.others = others.to_string().parse().unwrap();
         });
         join(&mut rig, "a", "el 8=old");
         join(&mut rig, "b", "el 9=alma");

@@ -10,7 +10,7 @@ use crate::state::testing::*;
 use crate::state::{Action, StateEvent, TaskRecord};
 use lote_types::model::*;
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
-use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec};
+use lote_types::spec::{JobProperties, JobSpec, MultiInstance, PoolRulesPatch, PoolSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub const MINUTE_MS: u64 = 60_000;
@@ -34,10 +34,7 @@ pub struct Ask {
 
 impl Ask {
     pub fn of(owner: &str, resources: Resources) -> Ask {
-        let spec = JobSpec {
-            others: ExtraProperties::from(format!(r#"{{"owner":"{owner}"}}"#).as_str()),
-            ..job_spec("j", "main")
-        };
+        let spec = JobSpec { others: JobProperties::owned_by(owner), ..job_spec("j", "main") };
         Ask {
             account: ACCOUNT,
             spec,

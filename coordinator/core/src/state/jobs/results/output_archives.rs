@@ -255,7 +255,6 @@ fn outlives_nodes(job: &JobRecord) -> bool {
 mod tests {
     use super::*;
     use crate::state::Action;
-    use crate::state::jobs::retention::KEEP;
     use crate::state::testing::*;
     use lote_types::model::{DeallocationOption, FaultRules};
     use lote_types::spec::JobSpec;
@@ -268,7 +267,7 @@ mod tests {
 
         let faults = FaultRules { tries_other_hosts: true, ..FaultRules::default() };
         let mut kept = JobSpec { faults, ..job_spec("kept", "p") };
-        kept.others.set(KEEP, true.into());
+        kept.others.mark_kept();
         w.job("azure", "p");
         w.job_with(JobSpec { faults, ..job_spec("plain", "p") });
         w.job_with(kept);

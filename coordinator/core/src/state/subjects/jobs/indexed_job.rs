@@ -19,7 +19,6 @@ use crate::state::subjects::tasks::index_entry::TaskTimes;
 use lote_types::model::{
     HostChoice, JobState, NodeKey, Resources, TaskKey, TaskResources, Timestamp, Usage,
 };
-use lote_types::spec::JobSpec;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone)]
@@ -30,7 +29,6 @@ pub struct IndexedJob {
     pub legacy_rows: Option<JobRows>,
     /// The user who owns the job; `None`: the account itself.
     pub owner: Person,
-    pub hosts_and_start: JobHostsAndStart,
     pub tasks: TaskNameIndex,
     /// The job's manager task, while it exists.
     pub manager: Option<ManagerTaskStatus>,
@@ -90,7 +88,6 @@ impl IndexedJob {
             record,
             legacy_rows: None,
             owner: None,
-            hosts_and_start: JobHostsAndStart::default(),
             tasks: TaskNameIndex::default(),
             manager: None,
             ready: BTreeMap::new(),
@@ -234,7 +231,7 @@ impl IndexedJob {
 
     /// The hosts that the job may use; `None` if it may use all.
     pub fn host_choice(&self) -> Option<&HostChoice> {
-        self.hosts_and_start.hosts.as_deref()
+        self.record.spec.others.hosts()
     }
 
     /// The time since which the job has waited only for capacity or a limit. Valid while the job is
@@ -284,33 +281,6 @@ impl IndexedJob {
             Some(rows) => released::delete_job(context, &self.record, rows),
             None => context.delete(keys::job(self.record.account, self.record.key)),
         }
-    }
-}
-
-const HOSTS_PROPERTY: &str = "hosts";
-
-pub const ENABLE_AT_PROPERTY: &str = "enableAt";
-
-/// A job's allowed hosts and automatic start time. Parsed from the spec once, because the
-/// dispatcher needs them for each task.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct JobHostsAndStart {
-    pub hosts: Option<Box<HostChoice>>,
-    /// When to enable the job, if it is disabled at that time.
-    pub enable_at: Option<Timestamp>,
-}
-
-impl JobHostsAndStart {
-    pub fn from_spec(spec: &JobSpec) -> JobHostsAndStart {
-        let enable_at = spec.others.get::<String>(ENABLE_AT_PROPERTY);
-        JobHostsAndStart {
-            hosts: spec.others.get(HOSTS_PROPERTY),
-            enable_at: enable_at.and_then(|enable_at| Timestamp::parse(&enable_at)),
-        }
-    }
-
-    pub fn chooses_hosts(&self) -> bool {
-        self.hosts.is_some()
     }
 }
 

@@ -198,7 +198,6 @@ fn add_job(digest: &mut DigestWriter, job: &IndexedJob) {
         ready_since,
         // These are derived from the job's record and its tasks.
         owner: _,
-        hosts_and_start: _,
         failed: _,
         cancelled: _,
         queued: _,

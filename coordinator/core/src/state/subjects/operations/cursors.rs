@@ -2,6 +2,7 @@
 
 use crate::state::command::CursorKey;
 use lote_types::model::{DeallocationOption, Timestamp};
+use lote_types::stored_as_text;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,11 +48,17 @@ pub enum CursorOperation {
     Holds,
     /// Ends the loans of warm tasks that have ended.
     Loans,
-    /// Fails the tasks that have succeeded on a host from this time on.
-    PowerCut {
-        since: Timestamp,
-    },
+    /// Fails the successes that a host had not synced. Since cluster version 20.
+    PowerCut(UnsyncedPeriod),
 }
+
+/// The period in which a host's successful tasks may have lost their files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self", rename_all = "camelCase")]
+pub struct UnsyncedPeriod {
+    pub since: Timestamp,
+}
+stored_as_text!(UnsyncedPeriod);
 
 /// Why the attempts of a node end. Add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,5 +92,22 @@ impl AttemptEndCause {
             AttemptEndCause::Rebooted => 5,
             AttemptEndCause::Gone => 6,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_types::protocol::codec;
+
+    #[test]
+    fn the_row_of_a_power_cut_can_gain_members() {
+        let work = CursorOperation::PowerCut(UnsyncedPeriod { since: Timestamp(5) });
+        let bytes = codec::encode(1, &work).unwrap();
+        let (variant, text): (u32, String) = codec::decode(1, &bytes, u64::MAX).unwrap();
+        assert_eq!(text, r#"{"since":5}"#);
+
+        let later = codec::encode(1, &(variant, r#"{"since":5,"until":9}"#)).unwrap();
+        assert_eq!(codec::decode::<CursorOperation>(1, &later, u64::MAX).unwrap(), work);
     }
 }

@@ -47,8 +47,7 @@ pub(super) async fn trim(engine: &Engine, job: &JobRecord) -> Result<(), Error> 
 fn candidates(cluster: &Cluster, job: &JobRecord) -> (usize, Vec<JobRecord>) {
     let runs = || cluster.runs(job.key).filter(|run| run.state != JobState::Deleting);
     let excess = (runs().count() + 1).saturating_sub(RETRIES_MAX);
-    let is_kept = |run: &JobRecord| run.spec.others.get("keep") == Some(true);
-    if excess == 0 || is_kept(job) {
+    if excess == 0 || job.is_kept() {
         return (0, Vec::new());
     }
 
@@ -57,7 +56,7 @@ fn candidates(cluster: &Cluster, job: &JobRecord) -> (usize, Vec<JobRecord>) {
     let latest = retries::parts(cluster, job.key).next_back().map(|run| run.key);
     let between = runs().skip(1).take_while(|run| Some(run.key) != latest);
     let ended = between.filter(|run| run.state == JobState::Completed);
-    (excess, ended.filter(|run| has_results(run) && !is_kept(run)).cloned().collect())
+    (excess, ended.filter(|run| has_results(run) && !run.is_kept()).cloned().collect())
 }
 
 /// The deletions of the earlier tasks that this run has replaced; `None` if the run has to stay.

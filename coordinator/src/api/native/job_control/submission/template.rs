@@ -8,7 +8,6 @@ use crate::api::native::job_control::vouched_tasks;
 use crate::auth::rights::Principal;
 use lote_api::job_control::submission::{Submission, SubmissionTasks};
 use lote_core::state::command::TaskAdd;
-use lote_core::state::people::SHARE_PROPERTY;
 use lote_types::model::{
     Container, ContainerSettings, ExtraProperties, FILES_METADATA, MetadataItem, Person, PoolId,
     Span, TaskConstraints, TaskDependencyRules, TaskId, Terminal, WarnBefore,
@@ -149,13 +148,13 @@ fn job_spec(submission: &Submission) -> Result<JobSpec, Error> {
     }
 
     if let Some(hosts) = &submission.hosts {
-        job.others.set("hosts", json!(hosts));
+        job.others.set_hosts(hosts);
     }
     if submission.share {
-        job.others.set(SHARE_PROPERTY, true.into());
+        job.others.mark_shared();
     }
     if submission.keep {
-        job.others.set("keep", true.into());
+        job.others.mark_kept();
     }
 
     Ok(job)
