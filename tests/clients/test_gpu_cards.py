@@ -88,3 +88,20 @@ def test_tasks_get_the_cards_that_suit_them_and_learn_why_they_wait(workstation,
     workstation.set_cards(errors_1=1, mode_1=0, process_0=0)
     assert workstation.output("none") == "0"
     wait_for("the defect", lambda: "uncorrectable memory errors" in workstation.lote("status"))
+
+
+def test_a_failed_list_of_processes_frees_no_card_and_withholds_none(workstation):
+    workstation.set_cards(process_0=os.getpid(), held_0=72, mode_1=PROHIBITED, errors_1=0)
+    for note in ("nine tenths", "compute mode"):
+        workstation.await_note(note)
+
+    # The report about card 1 shows that the worker has read the cards again.
+    workstation.set_cards(unlisted_0=1, unlisted_1=1, mode_1=0)
+    wait_for("the next reading", lambda: "compute mode" not in workstation.lote("status"))
+    assert "nine tenths" in workstation.lote("status")
+    workstation.submit("unlisted", "1")
+    assert workstation.output("unlisted") == "1"
+
+    workstation.set_cards(held_0=0)
+    workstation.submit("freed", "2")
+    assert workstation.output("freed") == "0,1"

@@ -1,6 +1,7 @@
 /* A stand-in for NVIDIA's library with two GPUs. Files in $STAND_IN say how they are doing: `load-N`, `lost-N`, `process-N`
  * and `transient-N`, which turns persistence mode off. `held-N` has the GiB of that process, `mode-N` the compute mode and `errors-N`
- * the uncorrectable errors. With `named`, the GPUs are a T400 and an A100, and have UUIDs.
+ * the uncorrectable errors. With `unlisted-N`, the list of processes fails, and only the used memory shows that process.
+ * With `named`, the GPUs are a T400 and an A100, and have UUIDs.
  * `init` has the error code of the driver; with `crash` the library aborts, and with `hang` it waits.
  * Preloaded, it also adds the seconds in `later` to the clock of the worker's thread that reads the GPUs. */
 #include <stdio.h>
@@ -63,12 +64,13 @@ int nvmlDeviceGetUUID(long gpu, char *uuid, unsigned room) {
 
 int nvmlDeviceGetMemoryInfo_v2(long gpu, struct memory *memory) {
     memory->total = 80ULL << 30;
-    memory->used = (unsigned long long)gpu << 30;
+    memory->used = (unsigned long long)(gpu + (value("unlisted", gpu) ? value("held", gpu) : 0)) << 30;
     return SUCCESS;
 }
 
 int nvmlDeviceGetComputeRunningProcesses_v3(long gpu, unsigned *count, struct process *processes) {
     unsigned process = value("process", gpu), room = *count;
+    if (value("unlisted", gpu)) return NOT_SUPPORTED;
     *count = process != 0;
     if (*count > room) return INSUFFICIENT_SIZE;
     if (process) processes[0] = (struct process){process, (unsigned long long)value("held", gpu) << 30};

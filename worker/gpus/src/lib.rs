@@ -53,9 +53,47 @@ pub struct GpuReading {
     pub load_percent: Option<u32>,
     pub used_mib: Option<u64>,
     pub all_mib: Option<u64>,
-    pub has_processes: bool,
+    /// `None` if the driver has not listed them. AMD's never does, and NVIDIA's does not on some
+    /// cards and in some containers.
+    pub processes: Option<CardProcesses>,
+}
+
+/// What the driver's lists say about the processes on a card.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CardProcesses {
+    /// Whether any process computes on the GPU.
+    pub has_computing: bool,
     /// Whether a process outside Lote computes on the GPU.
-    pub has_foreign_process: bool,
+    pub has_foreign: bool,
     /// The memory that processes outside Lote hold, for computing or for graphics.
     pub foreign_mib: u64,
+}
+
+/// How sure it is that some process uses a card, the least sure first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Occupancy {
+    Vacant,
+    /// The processes are unknown, and the memory does not show that there are any.
+    Unknown,
+    /// The processes are unknown, but at least half of the memory is in use.
+    MemoryInUse,
+    Computing,
+}
+
+impl GpuReading {
+    pub fn occupancy(&self) -> Occupancy {
+        let memory = self.used_mib.zip(self.all_mib);
+        let is_half_used = memory.is_some_and(|(used, all)| used > 0 && used >= all / 2);
+        match self.processes {
+            Some(processes) if processes.has_computing => Occupancy::Computing,
+            Some(_) => Occupancy::Vacant,
+            None if is_half_used => Occupancy::MemoryInUse,
+            None => Occupancy::Unknown,
+        }
+    }
+
+    /// Whether a process outside Lote is known to compute on the GPU.
+    pub fn shows_foreign_process(&self) -> bool {
+        self.processes.is_some_and(|processes| processes.has_foreign)
+    }
 }

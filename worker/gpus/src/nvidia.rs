@@ -2,7 +2,7 @@
 //! name the GPUs, but not their state.
 
 use crate::kernel_files::{needed_groups, parse_field, read_in_subdirectories};
-use crate::{Card, GpuProbe, GpuReading};
+use crate::{Card, CardProcesses, GpuProbe, GpuReading};
 use lote_keeper::belongs_to_task;
 use lote_types::model::{FaultSubject, GpuProblem, MachineFault};
 use nvml_wrapper::enum_wrappers::device::{ComputeMode, EccCounter, MemoryError};
@@ -41,6 +41,7 @@ impl ListedCard {
 /// A process that has memory on a card.
 #[derive(Debug, Clone, Copy)]
 struct CardUser {
+    pid: u32,
     is_foreign: bool,
     /// 0 if the driver does not tell.
     used_mib: u64,
@@ -52,7 +53,8 @@ impl CardUser {
             UsedGpuMemory::Used(bytes) => bytes >> 20,
             UsedGpuMemory::Unavailable => 0,
         };
-        CardUser { is_foreign: belongs_to_task(process.pid) == Some(false), used_mib }
+        let is_foreign = belongs_to_task(process.pid) == Some(false);
+        CardUser { pid: process.pid, is_foreign, used_mib }
     }
 }
 
@@ -146,16 +148,9 @@ fn read_state(gpu: &Device) -> GpuReading {
     let memory = gpu.memory_info().ok();
     let used_mib = memory.as_ref().map(|memory| memory.used >> 20);
 
-    // A process that both computes and draws is in both lists.
-    let computing = gpu.running_compute_processes().unwrap_or_default();
-    let drawing = gpu.running_graphics_processes().unwrap_or_default();
-    let users: BTreeMap<u32, CardUser> = drawing
-        .iter()
-        .chain(&computing)
-        .map(|process| (process.pid, CardUser::of(process)))
-        .collect();
-    let has_foreign_process = computing.iter().any(|process| users[&process.pid].is_foreign);
-    let users: Vec<CardUser> = users.into_values().collect();
+    let to_users = |listed: Vec<ProcessInfo>| listed.iter().map(CardUser::of).collect::<Vec<_>>();
+    let computing = gpu.running_compute_processes().map(to_users);
+    let drawing = gpu.running_graphics_processes().map(to_users);
 
     GpuReading {
         is_lost: matches!(load, Err(NvmlError::GpuLost | NvmlError::ResetRequired)),
@@ -163,10 +158,39 @@ fn read_state(gpu: &Device) -> GpuReading {
         load_percent: load.ok().map(|load| load.gpu),
         used_mib,
         all_mib: memory.map(|memory| memory.total >> 20),
-        has_processes: !computing.is_empty(),
-        has_foreign_process,
-        foreign_mib: foreign_mib(&users, used_mib.unwrap_or(0)),
+        processes: summarise_processes(computing, drawing, used_mib.unwrap_or(0)),
     }
+}
+
+/// Returns `None` if the driver's lists are missing or incomplete.
+fn summarise_processes(
+    computing: Result<Vec<CardUser>, NvmlError>,
+    drawing: Result<Vec<CardUser>, NvmlError>,
+    used_mib: u64,
+) -> Option<CardProcesses> {
+    let computing = computing.ok()?;
+    let drawing = match drawing {
+        Ok(drawing) => drawing,
+        // This list will never come, and must not take the other one along.
+        Err(
+            NvmlError::NotSupported
+            | NvmlError::NoPermission
+            | NvmlError::FunctionNotFound
+            | NvmlError::FailedToLoadSymbol(_),
+        ) => Vec::new(),
+        Err(_) => return None,
+    };
+
+    // A process that both computes and draws is in both lists.
+    let by_pid: BTreeMap<u32, CardUser> =
+        drawing.iter().chain(&computing).map(|user| (user.pid, *user)).collect();
+    let users: Vec<CardUser> = by_pid.into_values().collect();
+
+    Some(CardProcesses {
+        has_computing: !computing.is_empty(),
+        has_foreign: computing.iter().any(|user| user.is_foreign),
+        foreign_mib: foreign_mib(&users, used_mib),
+    })
 }
 
 fn find_defect(gpu: &Device) -> Option<GpuProblem> {
@@ -262,9 +286,26 @@ mod tests {
     }
 
     #[test]
+    fn a_list_of_processes_that_fails_is_not_an_empty_one() {
+        let listed = || Ok(vec![CardUser { pid: 1, is_foreign: true, used_mib: 400 }]);
+        let busy = CardProcesses { has_computing: true, has_foreign: true, foreign_mib: 400 };
+
+        for (computing, drawing, expected) in [
+            (Ok(Vec::new()), Ok(Vec::new()), Some(CardProcesses::default())),
+            (listed(), listed(), Some(busy)),
+            (listed(), Err(NvmlError::NotSupported), Some(busy)),
+            (Ok(Vec::new()), Err(NvmlError::Unknown), None),
+            (Err(NvmlError::Unknown), Ok(Vec::new()), None),
+            (Err(NvmlError::NotSupported), Err(NvmlError::NotSupported), None),
+        ] {
+            assert_eq!(summarise_processes(computing, drawing, 1_000), expected);
+        }
+    }
+
+    #[test]
     fn only_the_memory_of_processes_outside_lote_is_foreign() {
-        let foreign = |used_mib| CardUser { is_foreign: true, used_mib };
-        let task = |used_mib| CardUser { is_foreign: false, used_mib };
+        let foreign = |used_mib| CardUser { pid: 1, is_foreign: true, used_mib };
+        let task = |used_mib| CardUser { pid: 2, is_foreign: false, used_mib };
         for (users, expected) in [
             (vec![], 0),
             (vec![task(900)], 0),

@@ -7,7 +7,7 @@ pub use driver_calls::RuntimeError;
 
 use driver_calls::GpuRuntime;
 use lote_gpus::reader_process::read_gpus;
-use lote_gpus::{AMD_GPUS, GPU_UUIDS, GPUS};
+use lote_gpus::{AMD_GPUS, GPU_UUIDS, GPUS, Occupancy};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 
@@ -48,10 +48,15 @@ pub fn probe() -> GpuProbeResult {
     let is_partitioned = cards.iter().any(|(card, _)| card.is_partitioned);
 
     // A context of CUDA takes hundreds of MiB, which a process outside Lote may need.
-    let trial = if !is_partitioned && cards.iter().any(|(_, reading)| reading.has_processes) {
-        Err(RuntimeError::Busy("the driver reports a running process".to_owned()))
-    } else {
-        try_gpus(reserved, &uuids, is_amd, is_partitioned)
+    let real_cards = cards.iter().filter(|(card, _)| !card.is_built_in);
+    let occupancy = real_cards.map(|(_, reading)| reading.occupancy()).max();
+    let busy = |reason: &str| Err(RuntimeError::Busy(reason.to_owned()));
+    let trial = match occupancy {
+        Some(Occupancy::Computing) if !is_partitioned => {
+            busy("the driver reports a running process")
+        }
+        Some(Occupancy::MemoryInUse) if !is_partitioned => busy("half of its memory is in use"),
+        _ => try_gpus(reserved, &uuids, is_amd, is_partitioned),
     };
     GpuProbeResult { is_amd, is_partitioned, has_uuids: !uuids.is_empty(), trial }
 }

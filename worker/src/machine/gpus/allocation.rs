@@ -27,8 +27,17 @@ pub(super) enum ForeignUse {
 }
 
 impl ForeignUse {
-    fn of(reading: &GpuReading) -> ForeignUse {
-        let foreign_tenths = reading.foreign_mib.saturating_mul(10);
+    /// The use that a new reading shows. Without a list of processes the memory may be that of
+    /// Lote's own tasks, so the use cannot rise. It falls only as far as memory has been freed.
+    fn after(self, reading: &GpuReading) -> ForeignUse {
+        match reading.processes {
+            Some(processes) => ForeignUse::of(processes.foreign_mib, reading),
+            None => self.min(ForeignUse::of(reading.used_mib.unwrap_or(0), reading)),
+        }
+    }
+
+    fn of(foreign_mib: u64, reading: &GpuReading) -> ForeignUse {
+        let foreign_tenths = foreign_mib.saturating_mul(10);
         match foreign_tenths.checked_div(reading.all_mib.unwrap_or(0)) {
             Some(9..) => ForeignUse::NineTenths,
             Some(5..) => ForeignUse::Half,
@@ -113,8 +122,8 @@ impl OfferedGpus {
         // Full cards come last, and before them those that are also used outside Lote.
         gpus.sort_by_key(|(_, gpu)| {
             let tasks = gpu.holds.len();
-            let foreign_use = (gpu.foreign_use, gpu.reading.has_foreign_process);
-            (tasks / shares, foreign_use, tasks, gpu.reading.has_processes)
+            let foreign_use = (gpu.foreign_use, gpu.reading.shows_foreign_process());
+            (tasks / shares, foreign_use, tasks, gpu.reading.occupancy())
         });
         gpus.truncate(count as usize);
         gpus.sort_by_key(|(index, _)| *index);
@@ -152,7 +161,7 @@ impl OfferedGpus {
     pub(super) fn judge_foreign_use(&mut self) {
         let shares = self.tasks_per_gpu() as usize;
         for gpu in &mut self.offered {
-            let measured = ForeignUse::of(&gpu.reading);
+            let measured = gpu.foreign_use.after(&gpu.reading);
             let is_full = gpu.holds.len() >= shares;
             gpu.foreign_use = if is_full { measured.min(gpu.foreign_use) } else { measured };
         }
@@ -162,15 +171,16 @@ impl OfferedGpus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::gpus::testing::{HOLDER, look_at, three, with_foreign_use, with_models};
+    use crate::machine::gpus::testing::{
+        HOLDER, listed_reading, look_at, three, unlisted_reading, with_foreign_use, with_models,
+    };
     use lote_types::model::{NodeKey, TaskKey};
 
     #[test]
     fn a_lost_gpu_is_never_handed_out_and_an_occupied_one_last() {
         let mut gpus = three(false, None);
         gpus.offered[0].record_reading(GpuReading { is_lost: true, ..GpuReading::default() }, 0);
-        gpus.offered[1]
-            .record_reading(GpuReading { has_foreign_process: true, ..GpuReading::default() }, 0);
+        gpus.offered[1].record_reading(listed_reading(1), 0);
         for expected in ["2", "1"] {
             let chosen = gpus.choose(1, None).unwrap();
             assert_eq!(chosen, [expected]);
@@ -194,6 +204,35 @@ mod tests {
         gpus.update(with_foreign_use([50, 49, 49]), 0);
         assert_eq!(gpus.usable(), 3);
         assert_eq!(gpus.choose(2, None).unwrap(), ["1", "2"]);
+    }
+
+    #[test]
+    fn a_taken_card_stays_withheld_while_its_processes_cannot_be_listed() {
+        let mut gpus = three(false, None);
+        gpus.update(with_foreign_use([95, 0, 0]), 0);
+
+        // A card that was freed is usable again, even if it is then filled and no list ever comes.
+        for (used_percent, usable) in [(95, 2), (95, 2), (10, 3), (95, 3)] {
+            let mut probe = with_foreign_use([0, 0, 0]);
+            probe.cards[0].1 = unlisted_reading(used_percent);
+            gpus.update(probe, 0);
+            assert_eq!(gpus.usable(), usable, "{used_percent}");
+        }
+    }
+
+    #[test]
+    fn cards_with_unknown_processes_are_usable_but_come_after_vacant_ones() {
+        let mut gpus = three(false, None);
+        let mut probe = with_foreign_use([0, 0, 0]);
+        probe.cards[0].1 = unlisted_reading(95);
+        probe.cards[1].1 = unlisted_reading(1);
+        gpus.update(probe, 0);
+
+        for expected in ["2", "1", "0"] {
+            let chosen = gpus.choose(1, None).unwrap();
+            assert_eq!(chosen, [expected]);
+            gpus.reserve(&chosen, HOLDER, 0);
+        }
     }
 
     #[test]

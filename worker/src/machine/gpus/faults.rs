@@ -70,7 +70,7 @@ impl Gpu {
         if self.foreign_use == ForeignUse::Half {
             return Some(GpuProblem::HalfOccupied);
         }
-        if self.reading.has_foreign_process {
+        if self.reading.shows_foreign_process() {
             return Some(GpuProblem::Foreign);
         }
 

@@ -3,7 +3,7 @@
 use super::OfferedGpus;
 use crate::machine::gpu_choice::GpuChoice;
 use crate::machine::{ReservationHolder, VisibleGpuLists};
-use lote_gpus::{Card, GpuProbe, GpuReading};
+use lote_gpus::{Card, CardProcesses, GpuProbe, GpuReading};
 use lote_types::model::{NodeKey, TaskKey};
 
 pub const HOLDER: ReservationHolder = (NodeKey(1), TaskKey(7));
@@ -41,12 +41,19 @@ pub fn with_models(models: [&str; 3]) -> GpuProbe {
 pub fn with_foreign_use(percentages: [u64; 3]) -> GpuProbe {
     let mut probe = look_at(&[0, 1, 2]);
     for ((_, reading), foreign_mib) in probe.cards.iter_mut().zip(percentages) {
-        *reading = GpuReading {
-            all_mib: Some(100),
-            foreign_mib,
-            has_foreign_process: foreign_mib > 0,
-            ..GpuReading::default()
-        };
+        *reading = listed_reading(foreign_mib);
     }
     probe
+}
+
+/// Processes outside Lote hold this percentage of the card's memory.
+pub fn listed_reading(foreign_mib: u64) -> GpuReading {
+    let has_foreign = foreign_mib > 0;
+    let processes = CardProcesses { has_computing: has_foreign, has_foreign, foreign_mib };
+    GpuReading { processes: Some(processes), ..unlisted_reading(foreign_mib) }
+}
+
+/// Unknown processes hold this percentage of the card's memory.
+pub fn unlisted_reading(used_mib: u64) -> GpuReading {
+    GpuReading { used_mib: Some(used_mib), all_mib: Some(100), ..GpuReading::default() }
 }
