@@ -90,7 +90,7 @@ impl Disks for MountedDisks {
         // Call this only to create the folder, which other files need. The log itself uses the
         // simulated disk.
         data_dir.log_disk()?;
-        let disk = planted_bugs::disk(self.bug, self.hardware.lock().log.clone());
+        let disk = planted_bugs::wrap_disk(self.bug, self.hardware.lock().log.clone());
         let (log, writer) = RaftLog::open_manual(disk, options)?;
         self.hardware.lock().writer = Some(writer.clone());
 

@@ -390,7 +390,7 @@ impl CommandMachine for ObservedStateMachine {
             writes
         };
 
-        let commands = planted_bugs::commands(self.environment.bug, stamp.index, commands);
+        let commands = planted_bugs::alter_commands(self.environment.bug, stamp.index, commands);
         let replies = self.inner.apply(stamp, &commands, &mut observe_position)?;
 
         if commands.iter().any(|command| matches!(command.action, Action::HostLost { .. })) {

@@ -44,22 +44,23 @@ bugs! { Bug:
 }
 
 /// Returns the disk for the log, with the planted bug if that bug affects the disk.
-pub fn disk(bug: Option<Bug>, wrap_disk: SimulatedDisk) -> Arc<dyn LogDisk> {
+pub fn wrap_disk(bug: Option<Bug>, disk: SimulatedDisk) -> Arc<dyn LogDisk> {
     match bug {
-        Some(Bug::AcknowledgeBeforeSync) => Arc::new(NoSyncDisk(wrap_disk)),
-        _ => Arc::new(wrap_disk),
+        Some(Bug::AcknowledgeBeforeSync) => Arc::new(NoSyncDisk(disk)),
+        _ => Arc::new(disk),
     }
 }
 
 /// Returns the commands to apply for the entry at `index`, as altered by the planted bug.
-pub fn commands(bug: Option<Bug>, index: u64, alter_commands: &[Command]) -> Vec<Command> {
-    let mut alter_commands = alter_commands.to_vec();
+pub fn alter_commands(bug: Option<Bug>, index: u64, logged: &[Command]) -> Vec<Command> {
+    let mut commands = logged.to_vec();
     if bug == Some(Bug::ApplyTwice) {
-        for (number, command) in alter_commands.iter_mut().enumerate() {
+        // A key that depends on the place in the log differs for each copy of a resent command.
+        for (number, command) in commands.iter_mut().enumerate() {
             command.key = IdempotencyKey((u128::from(index) << 64) + number as u128);
         }
     }
-    alter_commands
+    commands
 }
 
 /// A disk whose files say that they are synced when they are not.

@@ -95,10 +95,11 @@ impl TunnelTargets {
         match request.to {
             TunnelTarget::Guest => {
                 let keeper = self.keeper.clone();
-                let guest =
-                    tokio::task::spawn_blocking(move || exec_in_task::request_guest(&keeper, &key))
-                        .await;
-                let guest = guest.map_err(|error| error.to_string())??;
+                let request = move || {
+                    exec_in_task::request_guest(&keeper, &key).map_err(|error| error.to_string())
+                };
+                let answer = tokio::task::spawn_blocking(request).await;
+                let guest = answer.map_err(|error| error.to_string())??;
                 let guest = guest.set_nonblocking(true).and_then(|()| UnixStream::from_std(guest));
                 guest.map(TunnelEnd::Guest).map_err(|error| error.to_string())
             }
