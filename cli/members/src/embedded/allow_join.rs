@@ -83,7 +83,7 @@ impl JoinEndpoints {
             Some(&host),
             Some(domain),
             &[bind],
-            &settings.certificate_names,
+            &settings.web.certificate_names,
         );
 
         let joinable = JoinConfig {

@@ -7,9 +7,10 @@
 
 use crate::embedded::locked_data_dir::LockedDataDir;
 use crate::embedded::up_settings::{
-    ALL, NODE_IMAGE_VARIABLE, TASKS_PER_GPU_VARIABLE, UpArguments, UpSettings, parse_count_or_all,
+    ALL, TASKS_PER_GPU_VARIABLE, UpArguments, UpSettings, parse_count_or_all,
 };
 use crate::membership::saved_membership;
+use crate::servers::shared_options::NODE_IMAGE_VARIABLE;
 use lote_client::local_cluster::personal_queue;
 use lote_terminal::note;
 use lote_types::model::pools::node_system::{NO_IMAGES, NodeImage};

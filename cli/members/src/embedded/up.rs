@@ -170,7 +170,7 @@ impl EmbeddedCluster {
         let machine = SharedMachine::detect(settings, &folder)?;
         let workers = embedded_worker_shares::prepare(settings, &folder)?;
         let task_users = embedded_worker_shares::choose_task_users(settings, &folder)?;
-        settings.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
+        settings.tasks.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
         ensure!(
             settings.tasks_per_gpu == 1 || task_users == TaskUsers::Worker,
             "--tasks-per-gpu needs --task-users worker, because tasks on the same GPU can disturb \
@@ -188,9 +188,10 @@ impl EmbeddedCluster {
             Some(join_endpoints) => join_endpoints.p2p_bind,
             None => loopback(settings.p2p_port),
         };
-        let discover = settings.join.as_ref().is_some_and(|join| {
-            discovery_switch::for_coordinator(&folder, join.allows_discovery, join.discover)
-        });
+        let discover = settings
+            .join
+            .as_ref()
+            .is_some_and(|join| discovery_switch::for_coordinator(&folder, join.discovery));
 
         let config = CoordinatorConfig {
             data_dir: folder.path().join("coordinator"),
@@ -220,7 +221,7 @@ impl EmbeddedCluster {
             ready_file: settings.ready_file.clone(),
             coordinator,
             workers: Vec::new(),
-            grace: Duration::from_millis(settings.grace_ms),
+            grace: Duration::from_millis(settings.tasks.grace_ms),
             folder,
             account,
         };
@@ -360,7 +361,7 @@ async fn prepare_public_endpoints(
         }
     }
 
-    let https = https::for_loopback(folder, domain, &settings.certificate_names)?;
+    let https = https::for_loopback(folder, domain, &settings.web.certificate_names)?;
     if settings.tls {
         write_private(&folder.path().join(CA_FILE), https.authority.as_bytes())?;
     }
@@ -369,8 +370,8 @@ async fn prepare_public_endpoints(
         https: Some(https),
         requires_https: settings.tls,
         domain: Some(domain.to_owned()),
-        names: settings.certificate_names.clone(),
-        origins: settings.origins.clone(),
+        names: settings.web.certificate_names.clone(),
+        origins: settings.web.origins.clone(),
     })
 }
 

@@ -2,21 +2,23 @@
 //! queue remembers comes last.
 
 use crate::embedded::remembered_options::{ChosenGpus, RememberedOptions};
-use crate::membership::discovery_switch;
+use crate::membership::discovery_switch::{Discovery, DiscoveryArguments};
 use crate::servers::member_settings::{JOIN_PORT, P2P_BIND};
-use crate::servers::shared_options::{UserArguments, WebArguments};
+use crate::servers::shared_options::{
+    NODE_IMAGE_VARIABLE, StorageArguments, TaskArguments, TaskSettings, WebArguments, WebSettings,
+    is_host, read_settings_file, resolve_node_images,
+};
 use anyhow::Context;
 use lote_client::local_cluster::personal_queue;
 use lote_coordinator::chunks::maintenance;
 use lote_types::model::PortRange;
 use lote_types::model::pools::node_system::NodeImage;
-use lote_types::spec::slurm;
 use lote_worker::machine::VisibleGpuLists;
-use lote_worker::users::{AccountGroups, TaskUsers};
+use lote_worker::users::TaskUsers;
 use serde::Deserialize;
 use std::ffi::OsString;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 const DEFAULT_DATA_DIR: &str = ".lote";
 const DEFAULT_WORKERS: u32 = 2;
@@ -24,14 +26,13 @@ const DEFAULT_CORES: u32 = 64;
 const DEFAULT_BATCH_PORT: u16 = 11_000;
 const DEFAULT_BLOB_PORT: u16 = 11_001;
 const DEFAULT_LEASE_SECONDS: u64 = 60;
-const DEFAULT_GRACE_SECONDS: u64 = 5;
 const TASKS_PER_GPU_MAX: u32 = 16;
 pub(crate) const TASKS_PER_GPU_VARIABLE: &str = "LOTE_TASKS_PER_GPU";
-pub(crate) const NODE_IMAGE_VARIABLE: &str = "LOTE_NODE_IMAGE";
 /// What `--cores all` and `--gpus all` are parsed as.
 pub(crate) const ALL: u32 = u32::MAX;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
+#[command(mut_args = describe_discovery)]
 pub struct UpArguments {
     /// Keep running in the background until you run `lote down`. A cluster that is created this way
     /// is called your personal queue (see `lote docs workstation`)
@@ -66,18 +67,8 @@ pub struct UpArguments {
     /// port [default: 11012]
     #[arg(long, env = "LOTE_JOIN_PORT")]
     pub join_port: Option<u16>,
-    /// With --allow-join: announce this cluster on the local network, even if its data folder was
-    /// copied from another machine
-    #[arg(
-        long,
-        env = discovery_switch::VARIABLE,
-        value_parser = clap::builder::BoolishValueParser::new()
-    )]
-    pub discover: bool,
-    /// With --allow-join: do not answer workers that search for this machine by multicast; the same
-    /// as LOTE_DISCOVER=false
-    #[arg(long)]
-    pub no_discover: bool,
+    #[command(flatten)]
+    pub discovery: DiscoveryArguments,
     /// Number of built-in workers [default: 2; 1 in a personal queue]
     #[arg(long, env = "LOTE_WORKERS")]
     pub workers: Option<u32>,
@@ -122,26 +113,16 @@ pub struct UpArguments {
     /// [default: 60]
     #[arg(long, env = "LOTE_LEASE_SECONDS")]
     pub lease_seconds: Option<u64>,
-    /// Seconds between SIGTERM and SIGKILL when a task is stopped, from 0 to 60 [default: 5; 30 for
-    /// jobs submitted with Slurm's commands]
-    #[arg(long, env = "LOTE_GRACE_SECONDS")]
-    pub grace_seconds: Option<u64>,
-    /// Seconds before the content of deleted files is removed from disk; use less than 600 only for
-    /// tests [default: 3600]
-    #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
-    pub storage_grace_seconds: Option<u64>,
     #[command(flatten)]
-    pub users: UserArguments,
+    pub storage: StorageArguments,
+    #[command(flatten)]
+    pub tasks: TaskArguments,
     /// Give the nodes of pools that ask for this operating system a podman container of this image,
     /// e.g. 'ubuntu 22.04=lote-ubuntu'; may be repeated. `auto` builds images of Ubuntu and Debian,
     /// and an image without a system serves all other systems (see `lote docs node-systems`). A
     /// personal queue remembers the values; pass `none` to reset them
     #[arg(long, env = NODE_IMAGE_VARIABLE, value_name = "[SYSTEM=]IMAGE", value_delimiter = ',')]
     pub node_image: Vec<String>,
-    /// TCP ports that the machines of a job use to connect to each other, for `srun` and MPI
-    /// [default: 11100-11999]
-    #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
-    pub step_ports: Option<PortRange>,
     /// When the cluster is ready, write its connection settings (the content of `lote.env`) to this
     /// file. The file is removed when the cluster stops
     #[arg(long, env = "LOTE_READY_FILE")]
@@ -154,6 +135,21 @@ pub struct UpArguments {
     /// code. With a command, the cluster is temporary by default, and picks free ports
     #[arg(last = true)]
     pub command: Vec<OsString>,
+}
+
+/// `lote up` joins no cluster, so these two options do less than for the other members.
+fn describe_discovery(option: clap::Arg) -> clap::Arg {
+    match option.get_id().as_str() {
+        "discover" => option.help(
+            "With --allow-join: announce this cluster on the local network, even if its data \
+             folder was copied from another machine",
+        ),
+        "no_discover" => option.help(
+            "With --allow-join: do not answer workers that search for this machine by multicast; \
+             the same as LOTE_DISCOVER=false",
+        ),
+        _ => option,
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -191,10 +187,7 @@ struct UpSettingsFile {
 pub struct JoinSettings {
     pub advertise: Option<String>,
     pub port: u16,
-    /// Whether the operator has asked for discovery, which a moved folder requires.
-    pub discover: bool,
-    /// Whether discovery is on, by request or by default.
-    pub allows_discovery: bool,
+    pub discovery: Discovery,
 }
 
 /// The resolved settings of an embedded cluster.
@@ -214,21 +207,12 @@ pub struct UpSettings {
     pub tls: bool,
     /// The domain under which each account has a host name.
     pub domain: Option<String>,
-    /// The origins whose web pages may use the interfaces.
-    pub origins: Vec<String>,
-    /// Further names for the server certificate.
-    pub certificate_names: Vec<String>,
+    pub web: WebSettings,
     pub p2p_port: u16,
     pub lease_ms: u64,
-    pub grace_ms: u64,
-    pub slurm_grace_ms: u64,
     /// The settings for the background maintenance of stored file chunks.
     pub storage: maintenance::MaintenanceSettings,
-    pub task_users: Option<TaskUsers>,
-    pub account_groups: AccountGroups,
-    pub step_ports: PortRange,
-    /// The port of the SSH server by which people may log in to nodes.
-    pub node_users: Option<u16>,
+    pub tasks: TaskSettings,
     pub node_images: Vec<NodeImage>,
     pub ready_file: Option<PathBuf>,
     /// The absolute path of the folder in which logs are kept.
@@ -261,8 +245,7 @@ impl UpArguments {
         self,
         choose_port: impl Fn(u16) -> u16,
     ) -> anyhow::Result<UpSettings> {
-        let file: UpSettingsFile =
-            self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
+        let file: UpSettingsFile = read_settings_file(self.config.as_deref())?;
         let allows_join = self.allow_join || file.allow_join.unwrap_or(false);
         let advertise = self.advertise.or(file.advertise);
         let join_port = self.join_port.or(file.join_port);
@@ -272,12 +255,10 @@ impl UpArguments {
         );
 
         // The variable may be meant for other members, so only the flag is refused.
-        let is_flag = self.discover && std::env::var_os(discovery_switch::VARIABLE).is_none();
         anyhow::ensure!(
-            allows_join || !is_flag,
+            allows_join || !self.discovery.is_requested_by_flag(),
             "--discover applies only if other machines may join; add --allow-join"
         );
-        let discovery = discovery_switch::resolve(self.discover, self.no_discover, file.discover);
 
         let data_dir = match self.data_dir.or(file.data_dir) {
             Some(named) => named,
@@ -313,8 +294,7 @@ impl UpArguments {
             join: allows_join.then(|| JoinSettings {
                 advertise,
                 port: join_port.unwrap_or_else(|| choose_port(JOIN_PORT)),
-                discover: discovery == Some(true),
-                allows_discovery: discovery != Some(false),
+                discovery: self.discovery.resolve(file.discover),
             }),
             data_dir,
             workers: self.workers.or(file.workers).unwrap_or(default_workers),
@@ -332,11 +312,7 @@ impl UpArguments {
                 .unwrap_or_else(|| choose_port(DEFAULT_BLOB_PORT)),
             tls: self.tls || file.tls.unwrap_or(false),
             domain: self.domain.or(file.domain),
-            origins: resolve_origins(self.web.allow_origin, file.allow_origin)?,
-            certificate_names: resolve_certificate_names(
-                self.web.certificate_name,
-                file.certificate_name,
-            )?,
+            web: self.web.resolve(file.allow_origin, file.certificate_name)?,
             p2p_port: self
                 .p2p_port
                 .or(file.p2p_port)
@@ -346,26 +322,18 @@ impl UpArguments {
                 .or(file.lease_seconds)
                 .unwrap_or(DEFAULT_LEASE_SECONDS)
                 .saturating_mul(1000),
-            slurm_grace_ms: self
-                .grace_seconds
-                .or(file.grace_seconds)
-                .map_or(slurm::GRACE_MS, |seconds| seconds.saturating_mul(1000)),
-            grace_ms: self
-                .grace_seconds
-                .or(file.grace_seconds)
-                .unwrap_or(DEFAULT_GRACE_SECONDS)
-                .saturating_mul(1000),
-            storage: crate::servers::member_settings::storage_settings(
-                self.storage_grace_seconds.or(file.storage_grace_seconds),
-            )?,
-            task_users: self.users.task_users.or(file.task_users),
-            account_groups: resolve_account_groups(self.users.account_group, file.account_group)?,
-            node_users: self.users.node_users.or(file.node_users),
+            storage: self.storage.resolve(file.storage_grace_seconds)?,
+            tasks: self.tasks.resolve(TaskArguments {
+                grace_seconds: file.grace_seconds,
+                task_users: file.task_users,
+                account_group: file.account_group.unwrap_or_default(),
+                node_users: file.node_users,
+                step_ports: file.step_ports,
+            })?,
             node_images: resolve_node_images(
                 self.node_image,
                 file.node_image.or(remembered.node_images),
             )?,
-            step_ports: self.step_ports.or(file.step_ports).unwrap_or_default(),
             ready_file: self.ready_file.or(file.ready_file),
             kept_logs: self
                 .keep_logs
@@ -402,11 +370,6 @@ impl UpSettings {
             "invalid --lease-seconds {}: the value must be between 2 and 3600",
             self.lease_ms / 1000
         );
-        anyhow::ensure!(
-            self.grace_ms <= 60_000,
-            "invalid --grace-seconds {}: the value must be between 0 and 60",
-            self.grace_ms / 1000
-        );
 
         if let Some(domain) = &self.domain {
             anyhow::ensure!(
@@ -415,7 +378,7 @@ impl UpSettings {
             );
         }
         anyhow::ensure!(
-            self.tls || self.certificate_names.is_empty(),
+            self.tls || self.web.certificate_names.is_empty(),
             "--certificate-name applies only to HTTPS; add --tls"
         );
         if let Some(host) = self.join.as_ref().and_then(|join| join.advertise.as_ref()) {
@@ -440,71 +403,6 @@ pub(crate) fn parse_count_or_all(text: &str) -> Result<u32, String> {
         return Ok(ALL);
     }
     text.parse().map_err(|_| "expected a whole number or `all`".to_owned())
-}
-
-/// Checks and returns the images from the command line, or else the stored ones.
-pub(crate) fn resolve_node_images(
-    given: Vec<String>,
-    stored: Option<Vec<String>>,
-) -> anyhow::Result<Vec<NodeImage>> {
-    let values = if given.is_empty() { stored.unwrap_or_default() } else { given };
-    NodeImage::parse_list(&values).map_err(anyhow::Error::msg)
-}
-
-pub(crate) fn resolve_account_groups(
-    given: Vec<String>,
-    from_file: Option<Vec<String>>,
-) -> anyhow::Result<AccountGroups> {
-    let values = if given.is_empty() { from_file.unwrap_or_default() } else { given };
-    AccountGroups::parse(&values).map_err(anyhow::Error::msg)
-}
-
-/// Checks and returns the origins from the command line, or else from the file.
-pub(crate) fn resolve_origins(
-    given: Vec<String>,
-    from_file: Option<Vec<String>>,
-) -> anyhow::Result<Vec<String>> {
-    let origins = if given.is_empty() { from_file.unwrap_or_default() } else { given };
-    for origin in &origins {
-        let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
-        let is_host = |host: &str| !host.is_empty() && !host.contains(['/', '?', '#', ' ']);
-        anyhow::ensure!(
-            origin == "*" || host.is_some_and(is_host),
-            "--allow-origin `{origin}` is invalid; an origin must be like \
-             https://dashboard.example, without a path; use * to allow any origin"
-        );
-    }
-    Ok(origins)
-}
-
-/// Checks and returns the names from the command line, or else from the file.
-pub(crate) fn resolve_certificate_names(
-    given: Vec<String>,
-    from_file: Option<Vec<String>>,
-) -> anyhow::Result<Vec<String>> {
-    let names = if given.is_empty() { from_file.unwrap_or_default() } else { given };
-    for name in &names {
-        anyhow::ensure!(
-            is_host(name.strip_prefix("*.").unwrap_or(name)),
-            "--certificate-name `{name}` must be a name or an address without a port, such as \
-             lb.example or 10.0.0.9"
-        );
-    }
-    Ok(names)
-}
-
-/// Whether this may be the name or the address of a machine.
-pub(crate) fn is_host(text: &str) -> bool {
-    let is_name =
-        !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-    is_name || text.parse::<IpAddr>().is_ok()
-}
-
-/// Reads a settings file; an unknown key is an error.
-pub(crate) fn read_settings_file<T: serde::de::DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
-    let text = lote_client::text_encoding::read(path)?;
-    toml::from_str(&text)
-        .with_context(|| format!("{} is not a valid Lote settings file", path.display()))
 }
 
 #[cfg(test)]
@@ -544,14 +442,5 @@ mod tests {
                 .contains("--domain `lote.example:443`")
         );
         assert!(with(|a| a.domain = Some("10.0.0.1".to_owned())).contains("--domain `10.0.0.1`"));
-        for name in ["lb.example:443", "https://lb.example", "", "*"] {
-            assert!(resolve_certificate_names(vec![name.to_owned()], None).is_err(), "{name}");
-        }
-        for name in ["lb.example", "*.lote.example", "10.0.0.9", "fd00::9"] {
-            assert_eq!(
-                resolve_certificate_names(Vec::new(), Some(vec![name.to_owned()])).unwrap(),
-                [name]
-            );
-        }
     }
 }

@@ -31,7 +31,7 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
     // Other users cannot enter a temporary folder, so tasks there run as the worker's user by
     // default.
     if temporary.is_some() {
-        arguments.users.task_users.get_or_insert(TaskUsers::Worker);
+        arguments.tasks.task_users.get_or_insert(TaskUsers::Worker);
     }
     let settings = UpArguments {
         batch_port: arguments.batch_port.or(Some(0)),

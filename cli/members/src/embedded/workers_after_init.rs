@@ -4,6 +4,7 @@
 
 use super::locked_data_dir::LockedDataDir;
 use crate::embedded::up;
+use crate::membership::discovery_switch::DiscoveryArguments;
 use crate::membership::saved_membership::{SavedCoordinator, SavedWorker};
 use crate::servers::member_settings::{CoordinatorSettings, WorkerArguments};
 use crate::servers::stop_signals::StopSignals;
@@ -124,8 +125,10 @@ fn worker_arguments(
         join: None,
         name: None,
         advertise: settings.advertise.clone(),
-        discover: settings.discover,
-        no_discover: !settings.allows_discovery,
+        discovery: DiscoveryArguments {
+            discover: settings.discovery.is_requested(),
+            no_discover: !settings.discovery.is_on(),
+        },
         ..parsed
     })
 }

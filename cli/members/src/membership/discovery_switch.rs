@@ -8,16 +8,60 @@ use serde::{Deserialize, Serialize};
 pub(crate) const VARIABLE: &str = "LOTE_DISCOVER";
 const MACHINE_FILE: &str = "discovery.json";
 
-/// The operator's choice; `None` leaves discovery at its default, which is on. `discover` is the
-/// value of the flag, or else of [`VARIABLE`].
-pub(crate) fn resolve(discover: bool, no_discover: bool, in_file: Option<bool>) -> Option<bool> {
-    let has_variable = std::env::var_os(VARIABLE).is_some();
-    if no_discover {
-        Some(false)
-    } else if discover || has_variable {
-        Some(discover)
-    } else {
-        in_file
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::Args)]
+pub struct DiscoveryArguments {
+    /// When joining, search the local network if no coordinator answers at the addresses in the
+    /// token. A coordinator also announces itself there, even if its data folder was copied from
+    /// another machine
+    #[arg(long, env = VARIABLE, value_parser = clap::builder::BoolishValueParser::new())]
+    pub discover: bool,
+    /// Use neither multicast nor name look-ups to find members whose address has changed; the same
+    /// as LOTE_DISCOVER=false
+    #[arg(long)]
+    pub no_discover: bool,
+}
+
+/// The operator's choice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Discovery {
+    Off,
+    /// Members search for each other, but not for a cluster to join.
+    OnByDefault,
+    /// A join by discovery requires this, and so does a data folder from another machine.
+    Requested,
+}
+
+impl DiscoveryArguments {
+    pub(crate) fn resolve(self, in_file: Option<bool>) -> Discovery {
+        let has_variable = std::env::var_os(VARIABLE).is_some();
+        let choice = if self.no_discover {
+            Some(false)
+        } else if self.discover || has_variable {
+            Some(self.discover)
+        } else {
+            in_file
+        };
+
+        match choice {
+            Some(false) => Discovery::Off,
+            None => Discovery::OnByDefault,
+            Some(true) => Discovery::Requested,
+        }
+    }
+
+    /// Whether `--discover` was typed, as opposed to set by [`VARIABLE`].
+    pub(crate) fn is_requested_by_flag(self) -> bool {
+        self.discover && std::env::var_os(VARIABLE).is_none()
+    }
+}
+
+impl Discovery {
+    pub(crate) fn is_on(self) -> bool {
+        self != Discovery::Off
+    }
+
+    pub(crate) fn is_requested(self) -> bool {
+        self == Discovery::Requested
     }
 }
 
@@ -31,24 +75,20 @@ struct SavedMachine {
 /// Whether the coordinator of this folder may use discovery.
 ///
 /// A copy of the folder has the live coordinator's peer id, and would attract its lost workers. So
-/// the folder records its machine, and moves to another one only if `is_requested` by `--discover`.
-pub(crate) fn for_coordinator(
-    data_dir: &LockedDataDir,
-    is_allowed: bool,
-    is_requested: bool,
-) -> bool {
+/// the folder records its machine, and moves to another one only on request.
+pub(crate) fn for_coordinator(data_dir: &LockedDataDir, discovery: Discovery) -> bool {
     let machine = lote_shared::machine_id::hash();
-    let claimed = claim_for_machine(data_dir, &machine, is_requested);
+    let claimed = claim_for_machine(data_dir, &machine, discovery.is_requested());
 
     match claimed {
-        Err(error) if is_allowed => {
+        Err(error) if discovery.is_on() => {
             note!(
                 "warning: discovery is off, so members will not find this coordinator at a new \
                  address: {error:#}"
             );
             false
         }
-        _ => is_allowed,
+        _ => discovery.is_on(),
     }
 }
 

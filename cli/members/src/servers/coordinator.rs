@@ -171,12 +171,8 @@ impl CoordinatorSetup {
     ) -> anyhow::Result<CoordinatorConfig> {
         let CoordinatorSetup { settings, data_dir, saved, account, joinable, guess } = self;
 
-        let discover = discovery_switch::for_coordinator(
-            data_dir,
-            settings.allows_discovery,
-            settings.discover,
-        );
-        let mut names = settings.certificate_names.clone();
+        let discover = discovery_switch::for_coordinator(data_dir, settings.discovery);
+        let mut names = settings.web.certificate_names.clone();
         names.extend(guess.iter().flat_map(GuessedAddress::earlier));
 
         Ok(CoordinatorConfig {
@@ -196,7 +192,7 @@ impl CoordinatorSetup {
                 requires_https: settings.https,
                 domain: settings.domain.clone(),
                 names,
-                origins: settings.origins.clone(),
+                origins: settings.web.origins.clone(),
             },
             joinable: Some(joinable.clone()),
             joined: saved.joined.as_ref().map(SavedJoin::join_info),
@@ -364,8 +360,12 @@ fn build_joinable(
     let bound = [settings.batch_bind, settings.blob_bind, settings.p2p_bind, settings.join_bind];
     let advertise = settings.advertise.as_deref();
     let domain = settings.domain.as_deref();
-    let names =
-        saved_membership::certificate_names(advertise, domain, &bound, &settings.certificate_names);
+    let names = saved_membership::certificate_names(
+        advertise,
+        domain,
+        &bound,
+        &settings.web.certificate_names,
+    );
 
     Ok(JoinConfig {
         settings: saved.settings(),
@@ -421,7 +421,9 @@ pub(crate) async fn join(
         machine: lote_shared::machine_id::hash(),
         replaces: settings.replace.as_deref().map(coordinator_name).transpose()?,
     };
-    let response = discover::join(token, &identity, &joining_member, settings.discover).await?;
+    let response =
+        discover::join(token, &identity, &joining_member, settings.discovery.is_requested())
+            .await?;
     let (Some(member), Some(authority), Some(account)) =
         (response.member, response.authority, response.account)
     else {

@@ -2,10 +2,11 @@
 //! overrides the file.
 
 use crate::embedded::locked_data_dir;
-use crate::embedded::up_settings;
-use crate::embedded::up_settings::read_settings_file;
-use crate::membership::discovery_switch;
-use crate::servers::shared_options::{UserArguments, WebArguments};
+use crate::membership::discovery_switch::{Discovery, DiscoveryArguments};
+use crate::servers::shared_options::{
+    NODE_IMAGE_VARIABLE, StorageArguments, TaskArguments, TaskSettings, WebArguments, WebSettings,
+    given_or, is_host, read_settings_file, resolve_node_images,
+};
 use crate::servers::temporary_worker::TemporaryArguments;
 use anyhow::{Context, anyhow, bail, ensure};
 use lote_client::local_cluster::data_dir;
@@ -13,9 +14,8 @@ use lote_coordinator::chunks::maintenance;
 use lote_shared::network::{Multiaddr, multiaddr};
 use lote_types::model::PortRange;
 use lote_types::model::pools::node_system::NodeImage;
-use lote_types::spec::slurm;
 use lote_worker::hooks::Hooks;
-use lote_worker::users::{AccountGroups, TaskUsers};
+use lote_worker::users::TaskUsers;
 use serde::Deserialize;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::num::NonZeroU32;
@@ -73,18 +73,8 @@ pub struct CoordinatorArguments {
     /// addresses of all coordinators have changed; may be repeated
     #[arg(long, env = "LOTE_PEER", value_delimiter = ',')]
     pub peer: Vec<String>,
-    /// When joining, also search the local network for the cluster, and announce this coordinator
-    /// there even if its data folder was copied from another machine
-    #[arg(
-        long,
-        env = discovery_switch::VARIABLE,
-        value_parser = clap::builder::BoolishValueParser::new()
-    )]
-    pub discover: bool,
-    /// Use neither multicast nor name look-ups to find members whose address has changed; the same
-    /// as LOTE_DISCOVER=false
-    #[arg(long)]
-    pub no_discover: bool,
+    #[command(flatten)]
+    pub discovery: DiscoveryArguments,
     /// Serve the Batch and Blob APIs to other machines over plain HTTP.
     #[arg(
         long,
@@ -92,10 +82,8 @@ pub struct CoordinatorArguments {
         value_parser = clap::builder::BoolishValueParser::new()
     )]
     pub insecure_http: bool,
-    /// Seconds before the content of deleted files is removed from disk; use less than 600 only for
-    /// tests [default: 3600]
-    #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
-    pub storage_grace_seconds: Option<u64>,
+    #[command(flatten)]
+    pub storage: StorageArguments,
     /// Shell command to run whenever the first line of `lote status` changes. The command receives
     /// the new line in LOTE_STATUS. LOTE_STATUS_KINDS lists the kinds of problem. The command runs
     /// once a status has lasted for 5 to 10 seconds, but not if only a number changes. If it fails
@@ -136,30 +124,12 @@ pub struct WorkerArguments {
     /// interfaces]
     #[arg(long, env = "LOTE_P2P_BIND")]
     pub p2p_bind: Option<SocketAddr>,
-    /// TCP ports that the machines of a job use to connect to each other, for `srun` and MPI
-    /// [default: 11100-11999]
-    #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
-    pub step_ports: Option<PortRange>,
     /// IP address at which the other machines of a job reach this one [default: the address that
     /// this machine uses to reach the coordinators]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
-    /// When joining, search the local network if no coordinator answers at the addresses in the
-    /// token
-    #[arg(
-        long,
-        env = discovery_switch::VARIABLE,
-        value_parser = clap::builder::BoolishValueParser::new()
-    )]
-    pub discover: bool,
-    /// Use neither multicast nor name look-ups to find members whose address has changed; the same
-    /// as LOTE_DISCOVER=false
-    #[arg(long)]
-    pub no_discover: bool,
-    /// Seconds between SIGTERM and SIGKILL when a task is stopped, from 0 to 60 [default: 5; 30 for
-    /// jobs submitted with Slurm's commands]
-    #[arg(long, env = "LOTE_GRACE_SECONDS")]
-    pub grace_seconds: Option<u64>,
+    #[command(flatten)]
+    pub discovery: DiscoveryArguments,
     /// Size of the cache of downloaded files, in MiB [default: a tenth of the disk, but at least
     /// 1024 and at most 20480]
     #[arg(long, env = "LOTE_CACHE_SIZE")]
@@ -171,11 +141,11 @@ pub struct WorkerArguments {
     #[arg(long, env = "LOTE_DOWNLOAD_MBIT", value_parser = clap::value_parser!(u64).range(1..))]
     pub download_mbit: Option<u64>,
     #[command(flatten)]
-    pub users: UserArguments,
+    pub tasks: TaskArguments,
     /// Give the nodes of pools that ask for this operating system a podman container of this image,
     /// e.g. 'ubuntu 22.04=lote-ubuntu'; may be repeated. `auto` builds images of Ubuntu and Debian,
     /// and an image without a system serves all other systems (see `lote docs node-systems`)
-    #[arg(long, env = up_settings::NODE_IMAGE_VARIABLE)]
+    #[arg(long, env = NODE_IMAGE_VARIABLE)]
     #[arg(value_name = "[SYSTEM=]IMAGE", value_delimiter = ',')]
     pub node_image: Vec<String>,
     /// Shell command that checks this machine's health. If it fails, the machine is drained until
@@ -265,16 +235,10 @@ pub struct CoordinatorSettings {
     pub advertise: Option<String>,
     /// Addresses to try for other coordinators, in addition to their last known ones.
     pub peers: Vec<Multiaddr>,
-    /// Whether the operator has asked for discovery, which a join and a moved folder require.
-    pub discover: bool,
-    /// Whether discovery is on, by request or by default.
-    pub allows_discovery: bool,
+    pub discovery: Discovery,
     /// The domain under which each account has a host name.
     pub domain: Option<String>,
-    /// The origins whose web pages may use the interfaces.
-    pub origins: Vec<String>,
-    /// Further names for the server certificate.
-    pub certificate_names: Vec<String>,
+    pub web: WebSettings,
     /// Whether Batch and Blob use HTTPS. That is the default unless they listen only on loopback.
     pub https: bool,
     /// The settings for the background maintenance of stored file chunks.
@@ -292,23 +256,14 @@ pub struct WorkerSettings {
     pub memory_mib: Option<u64>,
     pub gpus: Option<u32>,
     pub labels: Vec<String>,
-    pub step_ports: PortRange,
     pub p2p_bind: Option<SocketAddr>,
     pub advertise: Option<String>,
-    /// Whether the operator has asked for discovery, which a join requires.
-    pub discover: bool,
-    /// Whether discovery is on, by request or by default.
-    pub allows_discovery: bool,
-    pub grace_ms: u64,
-    pub slurm_grace_ms: u64,
+    pub discovery: Discovery,
     pub cache_mib: Option<u64>,
     pub upload_mbit: Option<u64>,
     pub download_mbit: Option<u64>,
-    pub task_users: Option<TaskUsers>,
-    pub account_groups: AccountGroups,
+    pub tasks: TaskSettings,
     pub no_reserved_ports: bool,
-    /// The port of the SSH server by which people may log in to nodes.
-    pub node_users: Option<u16>,
     pub node_images: Vec<NodeImage>,
     pub hooks: Hooks,
     /// Replaces the id of the machine.
@@ -333,18 +288,6 @@ impl CoordinatorSettings {
     }
 }
 
-/// The settings for chunk maintenance with this grace period.
-pub(crate) fn storage_settings(
-    grace_seconds: Option<u64>,
-) -> anyhow::Result<maintenance::MaintenanceSettings> {
-    let seconds = grace_seconds.unwrap_or(maintenance::DEFAULT_GRACE.as_secs());
-    ensure!(
-        (1..=31_536_000).contains(&seconds),
-        "invalid --storage-grace-seconds {seconds}: the value must be between 1 and 31536000"
-    );
-    Ok(maintenance::MaintenanceSettings::from_grace(Duration::from_secs(seconds)))
-}
-
 /// Parses a `--peer` address, whose port is optional.
 fn parse_peer_address(text: &str) -> anyhow::Result<Multiaddr> {
     if text.parse::<IpAddr>().is_ok() {
@@ -357,7 +300,7 @@ fn parse_peer_address(text: &str) -> anyhow::Result<Multiaddr> {
     };
     let host = host.trim_start_matches('[').trim_end_matches(']');
     match port {
-        Some(port) if up_settings::is_host(host) => Ok(multiaddr(host, port)),
+        Some(port) if is_host(host) => Ok(multiaddr(host, port)),
         _ => bail!(
             "--peer {text} is not a valid address; use HOST or HOST:PORT, such as 10.0.0.7:{}",
             P2P_BIND.port()
@@ -388,15 +331,13 @@ fn default_worker_dir(is_joining: bool) -> anyhow::Result<PathBuf> {
 
 impl CoordinatorArguments {
     pub fn resolve(self) -> anyhow::Result<CoordinatorSettings> {
-        let file: MemberSettingsFile =
-            self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
+        let file: MemberSettingsFile = read_settings_file(self.config.as_deref())?;
         let p2p_bind = self.p2p_bind.or(file.p2p_bind).unwrap_or(P2P_BIND);
         let batch_bind = self.batch_bind.or(file.batch_bind).unwrap_or(BATCH_BIND);
         let blob_bind = self.blob_bind.or(file.blob_bind).unwrap_or(BLOB_BIND);
         let is_loopback_only = batch_bind.ip().is_loopback() && blob_bind.ip().is_loopback();
         let insecure = self.insecure_http || file.insecure_http.unwrap_or(false);
-        let discovery = discovery_switch::resolve(self.discover, self.no_discover, file.discover);
-        let peers = if self.peer.is_empty() { file.peer.unwrap_or_default() } else { self.peer };
+        let peers = given_or(self.peer, file.peer);
 
         let data_dir = self.data_dir.or(file.data_dir).or_else(default_coordinator_dir);
         let data_dir = data_dir.context(
@@ -418,19 +359,14 @@ impl CoordinatorArguments {
                 .unwrap_or(SocketAddr::new(p2p_bind.ip(), JOIN_PORT)),
             advertise: self.advertise.or(file.advertise),
             domain: self.domain.or(file.domain),
-            origins: up_settings::resolve_origins(self.web.allow_origin, file.allow_origin)?,
-            certificate_names: up_settings::resolve_certificate_names(
-                self.web.certificate_name,
-                file.certificate_name,
-            )?,
+            web: self.web.resolve(file.allow_origin, file.certificate_name)?,
             peers: peers
                 .iter()
                 .map(|peer| parse_peer_address(peer))
                 .collect::<anyhow::Result<_>>()?,
-            discover: discovery == Some(true),
-            allows_discovery: discovery != Some(false),
+            discovery: self.discovery.resolve(file.discover),
             https: !is_loopback_only && !insecure,
-            storage: storage_settings(self.storage_grace_seconds.or(file.storage_grace_seconds))?,
+            storage: self.storage.resolve(file.storage_grace_seconds)?,
             status_command: self.status_command.or(file.status_command),
         };
 
@@ -443,23 +379,19 @@ impl CoordinatorArguments {
 }
 
 impl WorkerArguments {
-    fn read_file(&self) -> anyhow::Result<MemberSettingsFile> {
-        Ok(self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default())
-    }
-
     /// The data folder that a flag, a variable or the settings file names.
     pub(crate) fn configured_data_dir(&self) -> anyhow::Result<Option<PathBuf>> {
-        Ok(self.data_dir.clone().or(self.read_file()?.data_dir))
+        let file: MemberSettingsFile = read_settings_file(self.config.as_deref())?;
+        Ok(self.data_dir.clone().or(file.data_dir))
     }
 
     pub fn resolve(self) -> anyhow::Result<WorkerSettings> {
-        let file = self.read_file()?;
+        let file: MemberSettingsFile = read_settings_file(self.config.as_deref())?;
         ensure!(self.temporary.temporary.is_none(), "--temporary works only with `lote worker`");
 
         let is_joining = self.join.is_some() || file.join.is_some();
         let data_dir =
             self.data_dir.or(file.data_dir).map_or_else(|| default_worker_dir(is_joining), Ok)?;
-        let discovery = discovery_switch::resolve(self.discover, self.no_discover, file.discover);
 
         let settings = WorkerSettings {
             data_dir,
@@ -468,28 +400,22 @@ impl WorkerArguments {
             cores: self.cores.or(file.cores),
             memory_mib: self.memory.or(file.memory),
             gpus: self.gpus.or(file.gpus),
-            step_ports: self.step_ports.or(file.step_ports).unwrap_or_default(),
-            labels: if self.label.is_empty() { file.label.unwrap_or_default() } else { self.label },
+            labels: given_or(self.label, file.label),
             p2p_bind: self.p2p_bind.or(file.p2p_bind),
             advertise: self.advertise.or(file.advertise),
-            discover: discovery == Some(true),
-            allows_discovery: discovery != Some(false),
-            slurm_grace_ms: self
-                .grace_seconds
-                .or(file.grace_seconds)
-                .map_or(slurm::GRACE_MS, |seconds| seconds.saturating_mul(1000)),
-            grace_ms: self.grace_seconds.or(file.grace_seconds).unwrap_or(5).saturating_mul(1000),
+            discovery: self.discovery.resolve(file.discover),
             cache_mib: self.cache_size.or(file.cache_size),
             upload_mbit: self.upload_mbit.or(file.upload_mbit),
             download_mbit: self.download_mbit.or(file.download_mbit),
-            task_users: self.users.task_users.or(file.task_users),
-            account_groups: up_settings::resolve_account_groups(
-                self.users.account_group,
-                file.account_group,
-            )?,
+            tasks: self.tasks.resolve(TaskArguments {
+                grace_seconds: file.grace_seconds,
+                task_users: file.task_users,
+                account_group: file.account_group.unwrap_or_default(),
+                node_users: file.node_users,
+                step_ports: file.step_ports,
+            })?,
             no_reserved_ports: self.no_reserved_ports || file.no_reserved_ports == Some(true),
-            node_users: self.users.node_users.or(file.node_users),
-            node_images: up_settings::resolve_node_images(self.node_image, file.node_image)?,
+            node_images: resolve_node_images(self.node_image, file.node_image)?,
             hooks: Hooks {
                 health_check: self.health_check.or(file.health_check),
                 health_check_every: self
@@ -524,11 +450,6 @@ impl WorkerArguments {
         ensure!(
             settings.memory_mib != Some(0),
             "--memory 0 leaves no memory for tasks; give the amount in MiB"
-        );
-        ensure!(
-            settings.grace_ms <= 60_000,
-            "invalid --grace-seconds {}: the value must be between 0 and 60",
-            settings.grace_ms / 1000
         );
         Ok(settings)
     }

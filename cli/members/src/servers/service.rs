@@ -86,7 +86,7 @@ impl SetUpOptions {
     fn check(&self) -> anyhow::Result<()> {
         if let Some(host) = &self.advertise {
             ensure!(
-                crate::embedded::up_settings::is_host(host),
+                crate::servers::shared_options::is_host(host),
                 "--advertise {host}: give a name or an address, without a port"
             );
         }

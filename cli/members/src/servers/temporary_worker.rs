@@ -164,7 +164,7 @@ async fn serve(
 
     let packer = packer.filter(|packer| reason.keeps_membership() && packer.is_allowed());
     let lifetime = Lifetime { can_pack: packer.is_some(), ..lifetime };
-    stop_tasks(lifetime, reason, &handle, settings.grace_ms, signals).await;
+    stop_tasks(lifetime, reason, &handle, settings.tasks.grace_ms, signals).await;
 
     if let Some(packer) = packer {
         return Ok(pack_and_leave(worker, packer, reason).await);

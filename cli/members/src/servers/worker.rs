@@ -77,8 +77,8 @@ impl MachineSetup {
         folder: &LockedDataDir,
     ) -> anyhow::Result<MachineSetup> {
         let task_users =
-            TaskUsers::choose(settings.task_users, folder.path()).map_err(anyhow::Error::msg)?;
-        settings.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
+            TaskUsers::choose(settings.tasks.users, folder.path()).map_err(anyhow::Error::msg)?;
+        settings.tasks.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
         if let Some(warning) =
             ReservedPorts::denied_if(settings.no_reserved_ports).warning(task_users)
         {
@@ -186,20 +186,15 @@ pub(crate) async fn worker_config(
         crate::embedded::up::keeper_command()?,
     );
     config.address = crate::membership::worker_address::find(settings, &config.coordinators).await;
-    config.step_ports = settings.step_ports;
     let bind = settings.p2p_bind.unwrap_or_else(|| default_p2p_bind(&config.address));
     config.listen = vec![multiaddr(&bind.ip().to_string(), bind.port())];
-    config.slurm_grace_ms = settings.slurm_grace_ms;
-    config.grace = Duration::from_millis(settings.grace_ms);
     config.identity = Some(machine.identity);
     config.machine = machine_id(settings);
-    config.discover = settings.allows_discovery;
+    config.discover = settings.discovery.is_on();
     config.coordinator_names = saved.coordinators.iter().filter_map(peer_and_name).collect();
     config.external_faults = crate::servers::service::settings_watch::start(folder.path());
-    config.task_users = Some(machine.task_users);
-    config.account_groups = settings.account_groups.clone();
+    settings.tasks.configure(&mut config, machine.task_users);
     config.no_reserved_ports = settings.no_reserved_ports;
-    config.login_port = settings.node_users;
     config.node_images = settings.node_images.clone();
     config.hooks = settings.hooks.clone();
     config.shares = machine.resources;
@@ -241,7 +236,8 @@ pub(crate) async fn request_join(
         machine: machine_id(settings),
         ..JoiningMember::default()
     };
-    let response = discover::join(token, identity, &joining_member, settings.discover).await?;
+    let response =
+        discover::join(token, identity, &joining_member, settings.discovery.is_requested()).await?;
 
     if let Some(previous) = previous.filter(|previous| previous.cluster_id != response.cluster_id) {
         bail!(
@@ -271,7 +267,7 @@ pub(crate) async fn save_join(
 ) -> anyhow::Result<()> {
     let coordinators = parse_coordinators(joined)?;
     let previously_joined = previous.map(parse_coordinators).transpose()?.unwrap_or_default();
-    let grace = Duration::from_millis(settings.grace_ms);
+    let grace = Duration::from_millis(settings.tasks.grace_ms);
 
     leave_cluster::leave_for(&coordinators, folder.path(), previously_joined, grace).await?;
     joined.write(folder)

@@ -106,14 +106,9 @@ impl WorkerTemplate<'_> {
         );
 
         config.identity = Some(worker.identity);
-        config.grace = cluster.grace;
-        config.slurm_grace_ms = self.settings.slurm_grace_ms;
+        self.settings.tasks.configure(&mut config, self.task_users);
         config.shares = self.machine.resources.clone();
-        config.task_users = Some(self.task_users);
-        config.account_groups = self.settings.account_groups.clone();
         config.serves_root = true;
-        config.step_ports = self.settings.step_ports;
-        config.login_port = self.settings.node_users;
         config.node_images = self.settings.node_images.clone();
         config.kept_logs = self.settings.kept_logs.clone();
         config.listen = vec![multiaddr(&self.p2p_bind.ip().to_string(), 0)];
@@ -163,7 +158,7 @@ pub(super) fn choose_task_users(
     folder: &LockedDataDir,
 ) -> anyhow::Result<TaskUsers> {
     // Other users cannot enter the folder of a personal queue.
-    if personal_queue::is_personal(folder.path()) && settings.task_users.is_none() {
+    if personal_queue::is_personal(folder.path()) && settings.tasks.users.is_none() {
         ensure!(
             settings.join.is_none() || !rustix::process::geteuid().is_root(),
             "--allow-join: the tasks of root's personal queue run as root; to allow that, add \
@@ -173,7 +168,7 @@ pub(super) fn choose_task_users(
     }
 
     let workers = folder.path().join("workers");
-    if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
+    if rustix::process::geteuid().is_root() && settings.tasks.users != Some(TaskUsers::Worker) {
         // Separate task users must be able to enter their nodes' folders, whatever the umask was
         // when these folders were created.
         for directory in [folder.path(), &workers] {
@@ -183,5 +178,5 @@ pub(super) fn choose_task_users(
         }
     }
 
-    TaskUsers::choose(settings.task_users, &workers).map_err(anyhow::Error::msg)
+    TaskUsers::choose(settings.tasks.users, &workers).map_err(anyhow::Error::msg)
 }

@@ -36,8 +36,8 @@ pub fn worker(arguments: WorkerArguments) -> anyhow::Result<()> {
 
     let data_dir = LockedDataDir::open(&settings.data_dir)?;
     let task_users =
-        TaskUsers::choose(settings.task_users, data_dir.path()).map_err(anyhow::Error::msg)?;
-    settings.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
+        TaskUsers::choose(settings.tasks.users, data_dir.path()).map_err(anyhow::Error::msg)?;
+    settings.tasks.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
 
     let identity = PeerIdentity::load_or_create(&data_dir.path().join("identity"))?;
     let previous = saved_membership::read_membership::<SavedWorker>(data_dir.path())?;

@@ -2,6 +2,7 @@
 //! tries again while no coordinator answers, because it may be started only once.
 
 use crate::embedded::locked_data_dir::LockedDataDir;
+use crate::membership::discovery_switch::Discovery;
 use crate::membership::saved_membership::SavedWorker;
 use crate::remote::folder::{GatewayAddress, RemoteFolder};
 use crate::servers::member_settings::WorkerSettings;
@@ -45,13 +46,13 @@ impl Route {
 
         ensure!(
             settings.join.is_none()
-                && !settings.discover
-                && settings.task_users.is_none_or(|users| users == TaskUsers::Worker),
+                && !settings.discovery.is_requested()
+                && settings.tasks.users.is_none_or(|users| users == TaskUsers::Worker),
             "a remote's worker uses the remote's token, and runs tasks as its own user; unset \
              LOTE_JOIN, LOTE_DISCOVER and LOTE_TASK_USERS"
         );
-        settings.allows_discovery = false;
-        settings.task_users = Some(TaskUsers::Worker);
+        settings.discovery = Discovery::Off;
+        settings.tasks.users = Some(TaskUsers::Worker);
         Ok(Route::Gateway(remote))
     }
 
