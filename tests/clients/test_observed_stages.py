@@ -84,6 +84,15 @@ def test_a_stage_fails_if_a_task_lists_a_folder_of_which_it_got_a_part(ann):
     ann(stage % "--input ./fq/")
 
 
+def test_a_task_may_list_the_folder_of_its_output_but_not_to_find_its_inputs(ann):
+    ann("lote up --detach; mkdir fq; echo 1 | tee fq/a_R1.fq >fq/a_R2.fq")
+    stage = "lote make %s --each 'fq/*_R1.fq' --store '{.}.all' '%s'"
+
+    assert "not sent your file `fq/a_R2.fq`" in ann(stage % ("mates", "cat fq/a_R*.fq >{.}.all"), 1)
+    assert "not sent your file `fq/a_R2.fq`" in ann(stage % ("late", "exec >{.}.all; cat fq/a_R*.fq"), 1)
+    ann(stage % ("parts", "rm -f {}.part*; split {} {}.part; cat {}.part* >{.}.all"))
+
+
 def test_in_a_lab_a_stage_fails_if_its_task_may_not_read_what_its_user_can(user):
     with tempfile.TemporaryDirectory() as shared:
         os.chmod(shared, 0o755)
@@ -316,11 +325,22 @@ def test_a_killed_tracer_neither_blinds_a_stage_nor_cuts_its_result(ann):
     assert ann("cat fit/out/r").split() == ["begun", "ended"]
 
 
+BUSY = """import os, time
+def work(end):
+    while time.monotonic() < end:
+        os.stat(os.path.expanduser("~/data"))
+work(time.monotonic() + 1)
+"""
 # Each case has the programs that it needs, and a line in which a process traces another.
 DEBUGGERS = {
     "sanitizer": ("cc", "~/sanitized"),
     "gdb": ("gdb", 'gdb -batch -nx -ex run --args cat ~/data | grep "exited normally"'),
     "strace": ("strace", "strace -f -o /dev/null cat ~/data"),
+    # py-spy sometimes fails if its child ends first, so only its profile counts.
+    "py-spy": (
+        str(Path(sys.executable).with_name("py-spy")),
+        '~/py-spy record -f raw -o profile -- python3 ~/busy.py || true; grep "work (busy.py" profile',
+    ),
 }
 
 
@@ -332,6 +352,9 @@ def test_a_task_that_uses_ptrace_runs_once_and_stays_observed(ann, name):
     if name == "sanitizer":
         source = f'#include <unistd.h>\nint main(void) {{ return access("{ann.home}/data", R_OK); }}'
         ann(f"echo '{source}' | cc -x c -fsanitize=address -o ~/sanitized -")
+    if name == "py-spy":
+        shutil.copy(program, ann.home)
+        (ann.home / "busy.py").write_text(BUSY)
     ann("lote up --detach; echo old >~/data")
 
     stage = f"lote make debugged --store r 'echo run >>~/runs; {line}; touch r'"

@@ -4,10 +4,12 @@
 //! For an older client, that would happen after every run. So an entry with a fact that version 19
 //! lacks is stored inside a *carrier*: an entry that says that the task has written an impossible
 //! path. A client that does not know the fact sees only the carrier, which changes nothing.
+//! Since version 20, each part ends in an empty carrier, which tells it from those of version 19.
 
 use lote_types::model::files::result_stamp::{Digest, ListId};
 use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 const VERSION: u8 = 1;
@@ -35,6 +37,9 @@ pub struct ListPart {
     pub commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     pub blindness: Option<Blindness>,
     pub entries: Vec<Entry>,
+    /// A result that version 19 has accepted must not fail because a later version suspects more.
+    #[serde(skip)]
+    pub is_of_version_19: bool,
 }
 
 /// Replaces the entries of a task that could not be observed.
@@ -95,10 +100,17 @@ pub enum Fact {
     // Since version 20. These are stored in carriers.
     /// The task was not allowed to reach, read or list the path.
     Denied,
-    /// The names of the inputs in a subfolder that the task has listed, and has not written into.
+    /// The names of the inputs in a subfolder in which the task may have searched for them.
     InputListing(Vec<Vec<u8>>),
     /// The task has opened this file of its project, which it may have found by a search.
     Opened,
+    /// A subfolder that the task has both listed and written into. The worker replaces this by a
+    /// [`Fact::InputListing`], or drops it.
+    OutputListing {
+        names: Vec<Vec<u8>>,
+        /// The sent files that the task first used after the listing.
+        used_later: Vec<Vec<u8>>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,16 +138,24 @@ pub struct Listing {
 
 impl ListPart {
     pub fn encode(&self) -> Result<Vec<u8>, codec::Error> {
-        if !self.entries.iter().any(Entry::needs_carrier) {
-            return codec::encode_within(VERSION, self, BYTES_MAX);
+        let ListPart { site, machine, variables, commands, blindness, entries, is_of_version_19 } =
+            self;
+
+        let mut stored = Vec::with_capacity(entries.len() + 1);
+        for entry in entries {
+            if entry.needs_carrier() {
+                stored.push(Cow::Owned(Entry::carrier(&entry.encode()?)));
+            } else {
+                stored.push(Cow::Borrowed(entry));
+            }
+        }
+        if !is_of_version_19 {
+            stored.push(Cow::Owned(Entry::carrier(&[])));
         }
 
-        let mut stored = self.clone();
-        for entry in stored.entries.iter_mut().filter(|entry| entry.needs_carrier()) {
-            let path = [CARRIER_MARK, &entry.encode()?].concat();
-            *entry = Entry { path, place: Place::Machine, fact: Fact::Written };
-        }
-        codec::encode_within(VERSION, &stored, BYTES_MAX)
+        // A tuple has the encoding of a struct.
+        let members = (site, machine, variables, commands, blindness, stored);
+        codec::encode_within(VERSION, &members, BYTES_MAX)
     }
 
     /// Returns `None` unless the bytes are those that the digest names.
@@ -145,6 +165,7 @@ impl ListPart {
         }
 
         let mut part: ListPart = codec::decode(VERSION, bytes, BYTES_MAX).ok()?;
+        part.is_of_version_19 = part.entries.pop_if(|last| last.path == CARRIER_MARK).is_none();
         for entry in &mut part.entries {
             if let Some(carried) = entry.path.strip_prefix(CARRIER_MARK)
                 && let Ok(carried) = codec::decode(VERSION, carried, BYTES_MAX)
@@ -166,6 +187,10 @@ impl Fact {
 impl Entry {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, codec::Error> {
         codec::encode_within(VERSION, self, BYTES_MAX)
+    }
+
+    fn carrier(load: &[u8]) -> Entry {
+        Entry { path: [CARRIER_MARK, load].concat(), place: Place::Machine, fact: Fact::Written }
     }
 
     fn needs_carrier(&self) -> bool {
@@ -215,6 +240,16 @@ mod tests {
         let bytes = part.encode().unwrap();
         let stored: ListPart = codec::decode(VERSION, &bytes, BYTES_MAX).unwrap();
         assert!(stored.entries.iter().all(|entry| entry.fact == Fact::Written));
+        assert_eq!(ListPart::decode(Digest::of([&bytes]), &bytes), Some(part));
+    }
+
+    #[test]
+    fn a_part_of_version_19_is_recognised() {
+        let entry = Entry { path: b"/out".to_vec(), place: Place::Machine, fact: Fact::Written };
+        let part = ListPart { entries: vec![entry], is_of_version_19: true, ..ListPart::default() };
+
+        let bytes = codec::encode_within(VERSION, &part, BYTES_MAX).unwrap();
+        assert_eq!(part.encode().unwrap(), bytes);
         assert_eq!(ListPart::decode(Digest::of([&bytes]), &bytes), Some(part));
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::list::{BYTES_MAX, Blindness, Entry, Fact, ListPart, Listing, Place, ending};
 use crate::project::ProjectFiles;
+use crate::words::{self, Edges};
 use lote_shared::snapshots::index::as_path;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::protocol::codec;
@@ -35,6 +36,7 @@ pub struct TracedTask<'a> {
     pub project: &'a ProjectFiles,
     /// Whether the project's first tree is beneath the task's folder.
     pub is_in_project: bool,
+    pub command_line: &'a str,
 }
 
 impl Trace {
@@ -83,9 +85,18 @@ impl Trace {
 
 impl TracedTask<'_> {
     /// Fills in what was sent. Returns `None` for a declared input, which the fingerprint covers.
-    fn complete(&self, entry: Entry) -> Option<Entry> {
+    fn complete(&self, mut entry: Entry) -> Option<Entry> {
         if !entry.is_sent() || entry.fact == Fact::Missing {
             return Some(entry);
+        }
+        if let Fact::OutputListing { names, used_later } = entry.fact {
+            // Programs list the folder of their output, for example to remove temporary files. Only
+            // an input that the task had no other way to find shows a search for inputs.
+            let inputs = self.without_project(&entry.path, used_later);
+            if inputs.iter().all(|name| self.is_named(name)) {
+                return None;
+            }
+            entry.fact = Fact::InputListing(names);
         }
         if let Fact::InputListing(names) = entry.fact {
             let names = self.without_project(&entry.path, names);
@@ -106,6 +117,13 @@ impl TracedTask<'_> {
             _ => self.project.fact(&path)?,
         };
         Some(Entry { fact, ..entry })
+    }
+
+    /// Whether the command line has this name of a file, however that is quoted.
+    fn is_named(&self, name: &[u8]) -> bool {
+        let unquote = |text: &str| text.replace(['\'', '"', '\\'], "");
+        let name = unquote(&String::from_utf8_lossy(name));
+        words::find(unquote(self.command_line).as_bytes(), &[&name], Edges::FileName).is_some()
     }
 
     /// Leaves only the inputs among the names in a subfolder of the task.
@@ -141,7 +159,7 @@ mod tests {
     use super::*;
     use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex};
 
-    fn own_facts(project: &ProjectFiles, facts: &[(&str, Fact)]) -> Vec<Fact> {
+    fn own_facts(project: &ProjectFiles, command_line: &str, facts: &[(&str, Fact)]) -> Vec<Fact> {
         let to_entry = |(path, fact): &(&str, Fact)| Entry {
             path: path.as_bytes().to_vec(),
             place: Place::Task,
@@ -151,8 +169,8 @@ mod tests {
         let trace = Trace::Observed { entries, commands: BTreeMap::new() };
 
         let is_in_project = !project.trees.is_empty();
-        let task =
-            TracedTask { header: ListPart::default(), sent: Digest(0), project, is_in_project };
+        let header = ListPart::default();
+        let task = TracedTask { header, sent: Digest(0), project, is_in_project, command_line };
         let [_, own] = Trace::decode(&trace.encode().unwrap()).unwrap().into_parts(task);
         own.entries.into_iter().map(|entry| entry.fact).collect()
     }
@@ -170,7 +188,7 @@ mod tests {
             ("local.ini", Fact::Missing),
         ];
         assert_eq!(
-            own_facts(&ProjectFiles::default(), &seen),
+            own_facts(&ProjectFiles::default(), "", &seen),
             [Fact::ScratchListing(listing(".csv .py")), Fact::Missing]
         );
 
@@ -178,7 +196,7 @@ mod tests {
         let entries = vec![TreeEntry { path: b"fit.py".to_vec(), content, ..TreeEntry::default() }];
         let trees = vec![("/p".into(), TreeIndex { entries, ..TreeIndex::default() })];
         assert_eq!(
-            own_facts(&ProjectFiles { trees }, &seen),
+            own_facts(&ProjectFiles { trees }, "", &seen),
             [
                 Fact::Link(b"x".to_vec()),
                 Fact::Listing(listing("fit.py")),
@@ -186,6 +204,22 @@ mod tests {
                 Fact::Missing
             ]
         );
+    }
+
+    #[test]
+    fn a_listing_of_an_output_folder_counts_if_it_has_led_to_an_input() {
+        for (line, input, counts) in [
+            ("cat fq/a_R*.fq >fq/a.all", "a_R1.fq", true),
+            ("cat fq/a_R*.fq >fq/a_R1.fq.all", "a_R1.fq", true),
+            ("rm -f fq/*.tmp; trim --in=fq/a_R1.fq >fq/a.all", "a_R1.fq", false),
+            (r"rm -f fq/*.tmp; trim 'fq/it'\''s'.fq >fq/a.all", "it's.fq", false),
+        ] {
+            let names = vec![Vec::from(input), Vec::from("a.all")];
+            let seen = Fact::OutputListing { names: names.clone(), used_later: vec![input.into()] };
+
+            let expected = Vec::from_iter(counts.then_some(Fact::InputListing(names)));
+            assert_eq!(own_facts(&ProjectFiles::default(), line, &[("fq", seen)]), expected);
+        }
     }
 
     #[test]

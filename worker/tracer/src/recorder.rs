@@ -37,6 +37,8 @@ pub struct Recorder {
     young_files: BTreeMap<Vec<u8>, FileContent>,
     /// Like `opened`, for the files in the task's folder.
     opened_in_task: BTreeSet<Vec<u8>>,
+    /// For each listed folder of the task, the sent files that it first used after the listing.
+    used_after_listing: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
     /// The paths of the machine that the task was not allowed to reach, read or list.
     denied: BTreeSet<Vec<u8>>,
     commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
@@ -103,6 +105,7 @@ impl Recorder {
             opened: BTreeSet::new(),
             young_files: BTreeMap::new(),
             opened_in_task: BTreeSet::new(),
+            used_after_listing: BTreeMap::new(),
             denied: BTreeSet::new(),
             commands: BTreeMap::new(),
             version: 0,
@@ -296,11 +299,11 @@ impl Recorder {
             let is_import = imports.confirms(path, listing.is_import);
             let mut names = listing.names.clone();
             if *place == Place::Task {
-                if !is_import && !path.is_empty() && self.written_names(path).next().is_none() {
-                    add(path, *place, Fact::InputListing(names.clone()));
-                }
                 // A file that the task makes later is not one that it lacks.
                 names.extend(self.written_names(path));
+                if !is_import && let Some(fact) = self.describe_subfolder(path, &names) {
+                    add(path, *place, fact);
+                }
             } else if path.starts_with(b"/")
                 && (self.has_written(path) || self.is_in_own_folder(path))
             {
@@ -319,11 +322,27 @@ impl Recorder {
         Trace::Observed { entries, commands: self.commands.clone() }
     }
 
+    /// Returns `None` unless the task may have listed this subfolder to find inputs.
+    fn describe_subfolder(&self, folder: &[u8], names: &[Vec<u8>]) -> Option<Fact> {
+        if folder.is_empty() {
+            return None;
+        }
+        if self.written_names(folder).next().is_none() {
+            return Some(Fact::InputListing(names.to_vec()));
+        }
+
+        let used_later = self.used_after_listing.get(folder)?.clone();
+        Some(Fact::OutputListing { names: names.to_vec(), used_later })
+    }
+
     /// Whether the task has listed both its own folder and that of this file in it.
     fn may_have_searched_for(&self, path: &[u8]) -> bool {
-        let has_listed =
-            |folder: &[u8]| self.listings.get(folder).is_some_and(|(_, it)| !it.is_import);
-        has_listed(b"") && has_listed(split(path).0)
+        self.has_listed(b"") && self.has_listed(split(path).0)
+    }
+
+    /// A listing by Python's import does not count.
+    fn has_listed(&self, folder: &[u8]) -> bool {
+        self.listings.get(folder).is_some_and(|(_, listing)| !listing.is_import)
     }
 
     /// Whether a fact is about the task's surroundings, and not about its own work.
@@ -414,6 +433,11 @@ impl Recorder {
             (_, Found::Link(target)) => Fact::Link(target),
             (_, Found::File(stamp)) => Fact::File(stamp),
         };
+
+        let (folder, name) = split(listed);
+        if area == Area::Task && fact == Fact::Present && self.has_listed(folder) {
+            self.used_after_listing.entry(folder.to_vec()).or_default().push(name.to_vec());
+        }
 
         let place = self.place(area, real);
         if area == Area::Machine

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const PROGRAM_MAGIC: &[u8] = b"\x7fELF";
+/// The only searches of subfolders that version 19 knew. No later result depends on them.
+const SEARCHES_OF_VERSION_19: [&str; 6] =
+    ["find .", "**/", "rglob(", "walk(", "recursive=", "recursive ="];
 
 /// Where a word is searched for, and how.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +32,8 @@ pub(super) enum Question {
     /// A module, in the lines that import something.
     OwnImport,
     Ending,
+    /// An ending, in code that has one of the [`SEARCHES_OF_VERSION_19`].
+    EndingInKnownSearch,
     /// A whole argument or string, such as the pattern `sample_*`.
     Argument,
 }
@@ -268,6 +273,12 @@ impl CodeKind {
 }
 
 impl Question {
+    /// Asks whether the code may search subfolders for an ending. A list does not show that, so the
+    /// answer is a guess, and a result of version 19 keeps the guess by which it was judged.
+    pub(super) fn ending_below(part: &ListPart) -> Question {
+        if part.is_of_version_19 { Question::EndingInKnownSearch } else { Question::Ending }
+    }
+
     fn is_about_variable(self) -> bool {
         matches!(self, Question::Variable | Question::UserVariable)
     }
@@ -312,6 +323,10 @@ impl Question {
             (Question::Module | Question::Import | Question::OwnImport, _) => Edges::Identifier,
             (Question::FirstWord, _) => Edges::Part,
             (Question::Ending, _) => Edges::Pattern,
+            (Question::EndingInKnownSearch, _) => {
+                words::find(text, &SEARCHES_OF_VERSION_19, Edges::Any)?;
+                Edges::Pattern
+            }
             (Question::Argument, _) => Edges::Argument,
         };
 

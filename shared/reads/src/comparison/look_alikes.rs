@@ -29,8 +29,8 @@ pub enum Resemblance {
 #[derive(Default)]
 pub(super) struct LookAlikes(BTreeMap<Digest, PartEvidence>);
 
-#[derive(Default)]
 struct PartEvidence {
+    ending_below: Question,
     read_files: BTreeMap<PathBuf, Resemblance>,
     opened_files: BTreeSet<PathBuf>,
     has_listed_top: bool,
@@ -49,7 +49,13 @@ impl LookAlikes {
 
         let mut by_part = BTreeMap::new();
         for (digest, part) in parts {
-            let mut evidence = PartEvidence::default();
+            let mut evidence = PartEvidence {
+                ending_below: Question::ending_below(part),
+                read_files: BTreeMap::new(),
+                opened_files: BTreeSet::new(),
+                has_listed_top: false,
+                listed_folders: BTreeSet::new(),
+            };
             for entry in part.entries.iter().filter(|entry| entry.is_sent()) {
                 let path = join(&paths.surroundings.folder, as_path(&entry.path));
                 match entry.fact {
@@ -78,7 +84,8 @@ impl LookAlikes {
         search: &mut CodeSearch<'_>,
         files: &mut dyn LocalFiles,
     ) -> Option<Change> {
-        let parts = [self.0.get(&list.common)?, self.0.get(&list.own)?];
+        let own = self.0.get(&list.own)?;
+        let parts = [self.0.get(&list.common)?, own];
         let has_listed_top = parts.iter().any(|part| part.has_listed_top);
 
         for (path, resemblance) in parts.iter().flat_map(|part| &part.read_files) {
@@ -90,12 +97,12 @@ impl LookAlikes {
             let name = path.file_name()?.to_string_lossy();
             let ending = name.rfind('.').map_or(&*name, |at| &name[at..]);
             let mut has = |question, word| search.has_word(list, question, word, files);
+            let is_opened = parts.iter().any(|part| part.opened_files.contains(path));
             let is_sought = match resemblance {
                 Resemblance::Folder => true,
-                Resemblance::Ending | Resemblance::EndingBelow => {
-                    let is_opened = parts.iter().any(|part| part.opened_files.contains(path));
-                    has_listed_top && (is_opened || has(Question::Ending, ending))
-                }
+                _ if !has_listed_top => false,
+                Resemblance::Ending => is_opened || has(Question::Ending, ending),
+                Resemblance::EndingBelow => is_opened || has(own.ending_below, ending),
             };
             // Python imports a module without its ending.
             if is_sought && !has(Question::OwnName, name.trim_end_matches(".py")) {

@@ -485,6 +485,36 @@ fn a_task_with_another_home_lacks_what_its_code_names_there() {
 }
 
 #[test]
+fn a_result_of_version_19_fails_no_newer_guess() {
+    let files =
+        [("/home/.env", ""), ("/home/data/a", ""), ("/p/old/b.tsv", ""), ("/p/ref/c.n", "1")];
+    let top = || ("", Fact::ScratchListing(names(".out", false)));
+    let reference = vec![
+        top(),
+        ("ref", Fact::ScratchListing(names(".n", false))),
+        ("ref/c.n", Fact::Content(content_of("1"))),
+    ];
+
+    for (line, facts, stays_current) in [
+        ("test -e .env", vec![(".env", Fact::Missing)], true),
+        ("test -e ~/.env", vec![(".env", Fact::Missing)], false),
+        ("test -e ~/data/a", vec![("data/a", Fact::Missing)], false),
+        ("rm -f *.tsv", vec![top()], true),
+        ("find . -name '*.tsv'", vec![top()], false),
+        ("cat *.n ref/*.n", reference.clone(), true),
+        ("find . -name '*.n'", reference, false),
+    ] {
+        let mut stage = Stage::new(&files, &facts);
+        stage.command.texts.push(line.into());
+        stage.command.look_alikes.insert("/p/ref/c.n".into(), Resemblance::EndingBelow);
+        assert!(stage.change().is_some_and(|it| it.wrong_file().is_some()), "{line}");
+
+        stage.own.is_of_version_19 = true;
+        assert_eq!(stage.change().is_none(), stays_current, "{line}");
+    }
+}
+
+#[test]
 fn after_the_run_no_change_hides_a_wrong_file() {
     let facts = [("/d/a", file("one")), ("", Fact::ScratchListing(names(".out", false)))];
     let mut stage = Stage::new(&[("/d/a", "two"), ("/p/a.csv", "")], &facts);

@@ -146,10 +146,13 @@ impl PathComparison<'_> {
             let relative = String::from_utf8_lossy(&entry.path);
             let first_name = relative.split('/').next().unwrap_or_default();
             let change = Change::AtHome(path);
-            if relative.starts_with('.') {
-                findings.suspects.add(Question::Argument, &relative, change);
-            } else {
+            if !relative.starts_with('.') {
                 findings.suspects.add(Question::OwnName, &format!("~/{first_name}"), change);
+            } else if part.is_of_version_19 {
+                // Without `~/`, the code may mean the current folder, and the result be right.
+                findings.suspects.add(Question::Argument, &format!("~/{relative}"), change);
+            } else {
+                findings.suspects.add(Question::Argument, &relative, change);
             }
         }
     }
@@ -174,10 +177,11 @@ impl PathComparison<'_> {
             return;
         }
 
+        let question = Question::ending_below(part);
         for (ending, path) in self.unsent.below.get_or_init(|| self.search_subfolders(files)) {
             if !seen_endings.contains(ending) {
                 let word = String::from_utf8_lossy(ending);
-                findings.suspects.add(Question::Ending, &word, Change::Lacked(path.clone()));
+                findings.suspects.add(question, &word, Change::Lacked(path.clone()));
             }
         }
     }

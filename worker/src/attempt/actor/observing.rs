@@ -116,7 +116,9 @@ impl AttemptPlan {
             machine: self.host.read_lists.machine.clone(),
             ..ListPart::default()
         };
+        let mut command_line = "";
         if let AttemptSubject::Task(work) = &self.subject {
+            command_line = &work.launch.spec.command_line;
             let functions = self.process().into_iter().flat_map(|process| &process.functions);
             for setting in work.job.environment.iter().chain(functions) {
                 let digest = variables::digest(target.salt, &setting.name, &setting.value);
@@ -124,8 +126,13 @@ impl AttemptPlan {
             }
         }
 
-        let is_in_project = self.is_in_project();
-        let task = TracedTask { header, sent: target.sent, project: &project, is_in_project };
+        let task = TracedTask {
+            header,
+            sent: target.sent,
+            project: &project,
+            is_in_project: self.is_in_project(),
+            command_line,
+        };
         let [mut common, mut own] = trace.into_parts(task);
         self.host.read_lists.move_shared_entries(target.run, &mut common, &mut own);
         Ok([EncodedPart::new(&common)?, EncodedPart::new(&own)?])

@@ -49,7 +49,7 @@ impl Task {
         let Trace::Observed { entries, .. } = self.recorder.trace() else { panic!("no entries") };
         let describe = |Entry { path, fact, .. }: &Entry| {
             let path = String::from_utf8_lossy(path).replace(&self.root, "~/");
-            format!("{path}:{}", format!("{fact:?}").split('(').next().unwrap())
+            format!("{path}:{}", format!("{fact:?}").split(['(', ' ']).next().unwrap())
         };
         Vec::from_iter(entries.iter().map(describe)).join(" ")
     }
@@ -159,6 +159,25 @@ fn a_subfolder_is_listed_by_name_unless_the_task_writes_into_it() {
 
     task.create("worker/wd/in/out");
     assert_eq!(task.entries(), "in:Listing");
+}
+
+#[test]
+fn a_folder_of_outputs_is_listed_by_name_only_if_an_input_is_first_used_afterwards() {
+    let mut task = Task::new();
+    fs::create_dir(as_path(&task.path("worker/wd/in"))).unwrap();
+    for input in ["worker/wd/in/a", "worker/wd/in/b"] {
+        fs::write(as_path(&task.path(input)), "").unwrap();
+    }
+
+    task.read("worker/wd/in/a");
+    task.create("worker/wd/in/out");
+    task.recorder.list(&task.path("worker/wd/in"), false);
+    task.read("worker/wd/in/a");
+    task.read("worker/wd/in/out");
+    assert_eq!(task.entries(), "in/a:Present in:Listing");
+
+    task.read("worker/wd/in/b");
+    assert_eq!(task.entries(), "in/a:Present in/b:Present in:OutputListing in:Listing");
 }
 
 #[test]
