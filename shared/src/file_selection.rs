@@ -28,6 +28,11 @@ impl<'a> FileSelection<'a> {
         FileSelection { selects_folders: true, ..FileSelection::parse(path) }
     }
 
+    /// Selects among local files, which are in no container.
+    pub fn local(pattern: &'a str, selects_folders: bool) -> FileSelection<'a> {
+        FileSelection { container: "", pattern, selects_folders }
+    }
+
     pub fn of_job(job: &'a StoredJob) -> Option<FileSelection<'a>> {
         let files = FileSelection::parse(job.each.as_deref()?);
         Some(FileSelection { selects_folders: job.is_each_folder, ..files })

@@ -41,6 +41,16 @@ def test_only_the_tasks_whose_files_have_changed_run(project):
     assert project.ran(f"--force {COUNT}") == 3
 
 
+def test_an_earlier_stage_whose_inputs_cannot_be_listed_is_not_current(project):
+    add_texts(project)
+    count = stage("count", "wc -w < {} > out/{/.}.n", "--each texts/")
+    assert (project.ran(count), project.ran(TOTAL)) == (2, 1)
+
+    project("mkdir -m 0 texts/closed")
+    assert "could not read ./texts/" in project.stops(TOTAL, "earlierOutdated")
+    assert project.ran(f"--as-is count {TOTAL}") == 0
+
+
 def test_a_copy_is_current_and_needs_no_cluster(project):
     add_texts(project)
     project(f"lote make {COUNT}; lote make {TOTAL}; cp -r . {project.path}-copy")

@@ -4,16 +4,15 @@ use super::files::{FolderFiles, shorten_hash};
 use super::paths::FilePath;
 use super::record::Content;
 use crate::disk_files::{DiskFiles, hash_file};
-use lote_files::local_inputs::listing::list_candidates;
+use crate::local_selection::LocalSelection;
 use lote_files::snapshot::hash_cache::HashCache;
 use lote_reads::comparison::{LocalFiles, is_python_module};
 use lote_reads::disk::{self, HASHED_BYTES_MAX, SharedFolders};
 use lote_reads::journal::{RECORD_FOLDER, SizeAndTime};
 use lote_reads::list::FileContent;
-use lote_shared::file_selection::FileSelection;
 use lote_shared::snapshots::index::{as_path, modified_ns};
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -105,17 +104,8 @@ impl FolderFiles for DiskFolder {
         self.listings.borrow_mut().entry(folder.to_vec()).or_insert_with(list).clone()
     }
 
-    fn select(&self, pattern: &str, selects_folders: bool) -> Vec<String> {
-        let path = format!("/{pattern}");
-        let selection = if selects_folders {
-            FileSelection::subfolders(&path)
-        } else {
-            FileSelection::parse(&path)
-        };
-
-        let candidates = list_candidates(selection, pattern).unwrap_or_default();
-        let rows = selection.rows(candidates.into_iter().map(|name| (name, 1)).collect());
-        rows.unwrap_or_default().into_iter().flatten().collect()
+    fn select(&self, selection: &LocalSelection) -> anyhow::Result<BTreeSet<String>> {
+        selection.select_in(Path::new(""))
     }
 
     fn text(&self, path: &[u8]) -> Option<Vec<u8>> {

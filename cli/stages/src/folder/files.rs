@@ -1,7 +1,9 @@
 //! The only way in which the rules see the disk.
 
 use super::record::Content;
+use crate::local_selection::LocalSelection;
 use lote_reads::journal::{Sighting, SizeAndTime};
+use std::collections::BTreeSet;
 
 /// A path may have another state only after [`FolderFiles::forget`].
 pub trait FolderFiles {
@@ -13,8 +15,8 @@ pub trait FolderFiles {
     /// The names in a folder; none if it cannot be listed.
     fn list(&self, folder: &[u8]) -> Vec<Vec<u8>>;
 
-    /// The paths that `--each` or `--each-folder` selects.
-    fn select(&self, pattern: &str, selects_folders: bool) -> Vec<String>;
+    /// See [`LocalSelection::select_in`].
+    fn select(&self, selection: &LocalSelection) -> anyhow::Result<BTreeSet<String>>;
 
     /// The text in which the names of variables and modules are searched; `None` for code that cannot
     /// be read.

@@ -7,6 +7,7 @@ use super::pipeline::StageView;
 use super::record::{
     Content, Listing, ListingPurpose, Outcome, Reads, Run, Task, TaskOrigin, TaskValues, Variables,
 };
+use crate::local_selection::LocalSelection;
 use lote_reads::comparison::{Change, ChangedVariables, Suspects};
 use lote_reads::list::{Entry, Fact, FileContent, Place};
 use lote_shared::snapshots::index::as_path;
@@ -34,6 +35,8 @@ pub enum Reason {
     Variable(String, Option<FilePath>),
     /// `PATH` finds another program of this name.
     Program(Vec<u8>),
+    /// The stage may have new inputs, but its selection fails with this message.
+    UnknownInputs(String),
 }
 
 /// What only a stage's own command knows.
@@ -86,17 +89,23 @@ impl<'a> Planner<'a> {
         match &view.stage.origin {
             TaskOrigin::Command => {}
             TaskOrigin::File(path, content) => reasons.extend(self.compare_read(path, content)),
-            TaskOrigin::Selection { pattern, selects_folders } => {
-                let tasks = view.stage.tasks.values().filter(|task| task.command.is_some());
-                let known: BTreeSet<&[u8]> = tasks.filter_map(|it| it.input.as_deref()).collect();
-
-                let selected = view.files().select(pattern, *selects_folders);
-                let inputs = selected.into_iter().map(String::into_bytes);
-                let new = inputs.filter(|it| !known.contains(&it[..]) && !view.is_own_result(it));
-                reasons.extend(new.map(Reason::Appeared));
-            }
+            TaskOrigin::Selection(selection) => reasons.extend(self.find_new_inputs(selection)),
         }
         reasons
+    }
+
+    fn find_new_inputs(&self, selection: &LocalSelection) -> Vec<Reason> {
+        let view = self.view;
+        let selected = match view.files().select(selection) {
+            Ok(selected) => selected,
+            Err(error) => return vec![Reason::UnknownInputs(format!("{error:#}"))],
+        };
+
+        let tasks = view.stage.tasks.values().filter(|task| task.command.is_some());
+        let known: BTreeSet<&[u8]> = tasks.filter_map(|task| task.input.as_deref()).collect();
+        let inputs = selected.into_iter().map(String::into_bytes);
+        let new = inputs.filter(|input| !known.contains(&input[..]) && !view.is_own_result(input));
+        new.map(Reason::Appeared).collect()
     }
 
     pub fn judge(&mut self, task: &Task) -> Option<Reason> {
@@ -297,6 +306,7 @@ impl fmt::Display for Reason {
                 write!(f, "the variable {name} has changed, which `{}` may read", display(file))
             }
             Reason::Program(name) => write!(f, "PATH finds another `{}`", display(name)),
+            Reason::UnknownInputs(error) => write!(f, "its inputs cannot be selected ({error})"),
         }
     }
 }

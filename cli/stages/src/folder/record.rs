@@ -2,6 +2,7 @@
 //! end.
 
 use super::paths::{FilePath, is_within, join};
+use crate::local_selection::LocalSelection;
 use lote_reads::comparison::is_by_product_name;
 use lote_reads::journal::{FileSighting, SizeAndTime};
 use lote_shared::file_pattern::matches_path;
@@ -50,7 +51,7 @@ pub enum TaskOrigin {
     #[default]
     Command,
     /// The pattern of `--each` or `--each-folder`.
-    Selection { pattern: String, selects_folders: bool },
+    Selection(LocalSelection),
     /// A list or a table, with its content at that time.
     File(FilePath, Content),
 }

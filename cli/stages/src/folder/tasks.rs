@@ -6,6 +6,7 @@ use super::paths::FilePath;
 use super::plan::Environment;
 use super::record::{PendingTask, Stage, TaskOrigin, TaskValues};
 use super::workspace::Workspace;
+use crate::local_selection::LocalSelection;
 use lote_api::job_control::submission::SubmissionTasks;
 use lote_api::stored_jobs::array_variables;
 use lote_jobs::submit::expansion::selected_files::{EmptySelection, select_local};
@@ -87,9 +88,8 @@ impl StageTasks {
 }
 
 fn find_origin(workspace: &Workspace, job: &LocalJob) -> TaskOrigin {
-    if let Some(pattern) = job.inputs.local_pattern() {
-        let selects_folders = job.tasks.lists.each_folder.is_some();
-        return TaskOrigin::Selection { pattern: pattern.to_owned(), selects_folders };
+    if let Some(selection) = LocalSelection::of_job(job) {
+        return TaskOrigin::Selection(selection);
     }
 
     let file = job.tasks.list_file().and_then(|file| file.canonicalize().ok());

@@ -8,6 +8,7 @@ use super::plan::Planner;
 use super::record::{Content, PendingJob, PendingTask, Record, TaskValues};
 use super::settle::{JobEnd, settle};
 use super::stops::{check_after_run, check_before_run};
+use crate::local_selection::LocalSelection;
 use lote_reads::journal::{Event, FileSighting, Lister, Route, Sighting, SizeAndTime, Usage};
 use lote_shared::snapshots::index::split;
 use lote_types::model::files::result_stamp::Digest;
@@ -47,8 +48,8 @@ impl FolderFiles for Folder {
         paths.filter(|(above, _)| *above == folder).map(|(_, name)| name.to_vec()).collect()
     }
 
-    fn select(&self, _: &str, _: bool) -> Vec<String> {
-        Vec::new()
+    fn select(&self, _: &LocalSelection) -> anyhow::Result<BTreeSet<String>> {
+        Ok(BTreeSet::new())
     }
 
     fn text(&self, _: &[u8]) -> Option<Vec<u8>> {

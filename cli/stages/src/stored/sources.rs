@@ -2,6 +2,7 @@
 //! its tasks have read, so a later stage compares them through this record. It also looks for the
 //! files that the stage's `--each` would newly select.
 
+use crate::local_selection::LocalSelection;
 use anyhow::Context;
 use lote_api::routes;
 use lote_api::stored_jobs::recipe::{SentFiles, StageId};
@@ -10,15 +11,13 @@ use lote_client::Client;
 use lote_client::connection::outage_retry::with_retries;
 use lote_files::checksums::Checksums;
 use lote_files::local_inputs::changes::find_changed_input;
-use lote_files::local_inputs::listing::list_candidates_in;
 use lote_files::local_records::RecordEntry;
 use lote_files::sent_files::origin_record::FileOrigins;
 use lote_jobs::submit::LocalJob;
 use lote_reads::comparison::Change;
-use lote_shared::file_selection::FileSelection;
 use lote_types::model::files::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const CHECKSUM_KIND: &str = "sources";
@@ -32,26 +31,15 @@ pub(super) struct StageSources {
     selection: Option<LocalSelection>,
 }
 
-/// The pattern of a local `--each` or `--each-folder`.
-#[derive(Serialize, Deserialize)]
-struct LocalSelection {
-    pattern: String,
-    selects_folders: bool,
-}
-
 impl StageSources {
     pub fn new(sent: &SentFiles, origins: &FileOrigins, job: &LocalJob) -> StageSources {
         let with_path =
             |(name, digest): (&String, &Digest)| Some((origins.path_of(name)?.to_owned(), *digest));
-        let to_selection = |pattern: &str| LocalSelection {
-            pattern: pattern.to_owned(),
-            selects_folders: job.tasks.lists.each_folder.is_some(),
-        };
 
         StageSources {
             files: sent.iter().filter_map(with_path).collect(),
             has_local_inputs: job.inputs.has_local(),
-            selection: job.inputs.local_pattern().map(to_selection),
+            selection: LocalSelection::of_job(job),
         }
     }
 
@@ -82,7 +70,7 @@ impl StageSources {
         }
 
         let Some(selection) = sources.selection else { return Ok(None) };
-        let new = selection.find_new(client, &setup.mirror, folder).await;
+        let new = find_new_input(client, &selection, &setup.mirror, folder).await;
         let new =
             new.with_context(|| format!("could not check the inputs of job `{}`", stage.job))?;
         Ok(new.map(Change::Appeared))
@@ -104,29 +92,15 @@ impl StageSources {
     }
 }
 
-impl LocalSelection {
-    /// A file or folder below `folder` that would get a task, but has no copy in the mirror.
-    async fn find_new(
-        &self,
-        client: &Client,
-        mirror: &str,
-        folder: &Path,
-    ) -> anyhow::Result<Option<PathBuf>> {
-        let path = format!("{mirror}/{}", self.pattern);
-        let selection = if self.selects_folders {
-            FileSelection::subfolders(&path)
-        } else {
-            FileSelection::parse(&path)
-        };
-        let select = |names: Vec<String>| -> BTreeSet<String> {
-            // A length only tells an empty file from the marker of a stored folder.
-            let rows = selection.rows(names.into_iter().map(|name| (name, 1)).collect());
-            rows.unwrap_or_default().into_iter().flatten().collect()
-        };
-
-        let local = list_candidates_in(folder, selection, &self.pattern)?.unwrap_or_default();
-        let copies = with_retries(|| client.blobs_from(mirror, selection.prefix())).await?;
-        let copied = select(copies.unwrap_or_default().into_keys().collect());
-        Ok(select(local).difference(&copied).next().map(|name| folder.join(name)))
-    }
+/// A file or folder below `folder` that would get a task, but has no copy in the mirror.
+async fn find_new_input(
+    client: &Client,
+    selection: &LocalSelection,
+    mirror: &str,
+    folder: &Path,
+) -> anyhow::Result<Option<PathBuf>> {
+    let local = selection.select_in(folder)?;
+    let copies = with_retries(|| client.blobs_from(mirror, selection.prefix())).await?;
+    let copied = selection.select_among(copies.unwrap_or_default().into_keys());
+    Ok(local.difference(&copied).next().map(|name| folder.join(name)))
 }
