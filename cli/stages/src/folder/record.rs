@@ -1,8 +1,11 @@
-//! What Lote remembers about the stages of a folder. It is a stored format, so its enums grow at the
-//! end.
+//! What Lote remembers about the stages of a folder. It is stored with the names of its fields and
+//! variants, so those never change, and a new field needs `#[serde(default)]`.
+//!
+//! The encoding is MessagePack, because most keys are paths in bytes, which JSON cannot have.
 
 use super::paths::{FilePath, is_within, join};
 use crate::local_selection::LocalSelection;
+use anyhow::Context;
 use lote_reads::comparison::is_by_product_name;
 use lote_reads::journal::{FileSighting, SizeAndTime};
 use lote_shared::file_pattern::matches_path;
@@ -10,6 +13,9 @@ use lote_shared::snapshots::PRIVATE_NAMES;
 use lote_types::model::files::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The first byte of an encoded record. Only a change that older builds must not ignore raises it.
+const VERSION: u8 = 2;
 
 /// The digests of the values of a task's variables, by their names.
 pub type Variables = BTreeMap<String, Digest>;
@@ -212,6 +218,17 @@ pub struct PendingTask {
 }
 
 impl Record {
+    pub fn encode(&self) -> anyhow::Result<Vec<u8>> {
+        let mut bytes = vec![VERSION];
+        rmp_serde::encode::write_named(&mut bytes, self)?;
+        Ok(bytes)
+    }
+
+    pub fn decode(bytes: &[u8]) -> anyhow::Result<Record> {
+        let body = bytes.strip_prefix(&[VERSION]).context("the record has an unknown version")?;
+        Ok(rmp_serde::from_slice(body)?)
+    }
+
     pub fn next_serial(&mut self) -> u64 {
         self.last_serial += 1;
         self.last_serial
@@ -359,6 +376,59 @@ impl ListingPurpose {
                 let name = String::from_utf8_lossy(name);
                 patterns.iter().any(|pattern| matches_path(pattern, &name))
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_record_may_lack_a_member_or_have_an_unknown_one() {
+        let stage = json!({
+            "serial": 4,
+            "tasks": {},
+            "origin": "Command",
+            "ignored": [],
+            "sources": ["earlier"],
+            "shared_reads": {},
+            "variables": {},
+            "of_a_later_version": [1, 2],
+        });
+        let stored = json!({
+            "salt": Digest(7),
+            "stages": { "fit": stage },
+            "by_products": [],
+            "last_serial": 4,
+        });
+        let bytes = [vec![VERSION], rmp_serde::to_vec(&stored).unwrap()].concat();
+
+        let stage = &Record::decode(&bytes).unwrap().stages["fit"];
+        assert_eq!((stage.serial, stage.sources.len(), stage.job.is_none()), (4, 1, true));
+    }
+
+    #[test]
+    fn a_record_is_read_back_with_its_names_but_not_if_it_is_cut_off() {
+        let written = Written {
+            kind: WriteKind::Made,
+            left: Content::File { hash: [200; 16], is_program: false },
+            after: Some(SizeAndTime { bytes: 3, modified_ns: -1 }),
+            before: None,
+            replaces: true,
+            appends: false,
+        };
+        let run = Run { written: [(b"out/\xff".to_vec(), written)].into(), ..Run::default() };
+        let mut record = Record::default();
+        let task = Task { runs: vec![run], ..Task::default() };
+        record.stage_mut("fit").tasks.insert(TaskValues::default(), task);
+
+        let bytes = record.encode().unwrap();
+        assert!(String::from_utf8_lossy(&bytes).contains("is_program"));
+        assert_eq!(format!("{:?}", Record::decode(&bytes).unwrap()), format!("{record:?}"));
+        for length in 0..bytes.len() {
+            assert!(Record::decode(&bytes[..length]).is_err(), "{length}");
         }
     }
 }

@@ -16,7 +16,6 @@ use lote_reads::journal::{self, Event, JournalName, RECORD_FOLDER};
 use lote_shared::atomic_file::{self, OWNER_ONLY};
 use lote_terminal::output::one_line;
 use lote_types::model::files::result_stamp::Digest;
-use lote_types::protocol::codec;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -24,7 +23,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-const VERSION: u8 = 1;
 const RECORD_FILE: &str = ".lote-make/record";
 const LOCK_FILE: &str = ".lote-make/lock";
 
@@ -83,7 +81,7 @@ impl Workspace {
             bytes => Some(bytes.context(RECORD_FILE)?),
         };
         let record = match &saved {
-            Some(bytes) => codec::decode(VERSION, bytes, u64::MAX).with_context(|| {
+            Some(bytes) => Record::decode(bytes).with_context(|| {
                 format!(
                     "{RECORD_FILE} is damaged, or is from a later version of Lote; if you delete \
                      it, all stages run again"
@@ -121,7 +119,7 @@ impl Workspace {
     /// Returns once the record is durable.
     pub fn save(&mut self) -> anyhow::Result<()> {
         self.files.save_hashes();
-        let bytes = codec::encode_within(VERSION, &self.record, u64::MAX)?;
+        let bytes = self.record.encode()?;
         if bytes != self.saved {
             atomic_file::replace(Path::new(RECORD_FILE), &bytes, OWNER_ONLY).with_context(
                 || format!("could not save {RECORD_FILE}; make room, and repeat the command"),
