@@ -169,12 +169,22 @@ def test_a_repaired_job_is_done_and_its_dependents_run(own, lote, tmp_path, mend
     assert read(own, f"/jobs/{job}/taskcounts")["taskCounts"]["failed"] == 1
     assert read(own, f"/jobs/{job}-retry-1/tasks/2")["executionInfo"]["result"] == "success"
 
+    # Lote's own routes join the runs, unless a request asks for one of them.
+    view = read(own, f"/lote/jobs/{job}")
+    assert (view["failed"], [run["counts"]["failed"] for run in view["runs"]]) == (0, [1, 0])
+    assert [task["run"] for task in read(own, f"/lote/jobs/{job}/tasks")["tasks"]] == [job, f"{job}-retry-1", job]
+    first = RawBatch(own.endpoints).send("GET", f"/lote/jobs/{job}/tasks/2", query={"onlyThisRun": "true"}).json()
+    assert (first["status"], read(own, f"/lote/jobs/{job}/tasks/2")["status"]) == ("failed", "done")
+    printed = json.loads(lote("job", "tasks", job, "--output", "json")[1])["tasks"]
+    assert [task["id"] for task in printed] == ["1", "3", "2"]
+    assert printed[2].items() <= read(own, f"/jobs/{job}-retry-1/tasks/2").items()
+
 
 def test_a_large_retry_is_held_and_cancelled_by_the_name_of_its_job(own, lote, gate):
     submit(lote, "large", "--hold", "--array", "1-3000:2,7000", "--", *gate.words)
     lote("job", "cancel", "large")
     assert "job large-retry-1: retrying 1501 of its tasks" in lote("job", "retry", "large")[1]
-    wait_for("its tasks", lambda: read(own, "/lote/jobs/large/runs")["running"] > 0)
+    wait_for("its tasks", lambda: read(own, "/lote/jobs/large")["running"] > 0)
     assert read(own, "/jobs/large-retry-1/tasks/2999")["commandLine"] == gate.wait
     assert lote("job", "retry", "large")[1] == "no task of large failed\n"
     assert lote("job", "hold", "large")[0] == 0

@@ -1,11 +1,11 @@
 //! Lets commands take the steps that they share with the console's buttons.
 
-use crate::jobs::latest_runs;
+use crate::jobs::views;
 use crate::{Client, azure_routes, known_code};
 use lote_api::actions::{ActionTarget, ChangeRequest, NodesOf};
 use lote_api::capacity::pools::{RemovalPreparation, RemovalReadiness};
 use lote_api::errors::Code;
-use lote_api::job_control::retry::JobRuns;
+use lote_api::job_status::job_views::JobView;
 use lote_api::routes;
 use lote_terminal::note;
 use std::time::Duration;
@@ -41,8 +41,8 @@ impl ActionTarget for Client {
         self.call(request).await.map(drop)
     }
 
-    async fn job_runs(&self, job: &str) -> anyhow::Result<JobRuns> {
-        latest_runs::fetch(self, job).await
+    async fn job_view(&self, job: &str) -> anyhow::Result<JobView> {
+        views::job(self, job).await
     }
 
     async fn prepare_removal(

@@ -5,8 +5,7 @@
 //! A body is Azure's JSON. An answer `()` has no body, so send its request with `Client::call`.
 
 use crate::batch_types::{
-    BatchFile, BatchJob, BatchNode, BatchPool, BatchSchedule, BatchTask, JobTaskCounts, ListPage,
-    ResourceId,
+    BatchFile, BatchJob, BatchNode, BatchPool, BatchSchedule, ListPage, ResourceId,
 };
 use lote_api::capacity::azure_pool::SYSTEM_PARAMETER;
 use lote_api::routes::{ByteStream, RouteRequest};
@@ -54,11 +53,12 @@ lote_api::declare_routes! {
         () => ListPage<BatchFile>, Repeatable;
     TASK_FILE: Get "/jobs/{run}/tasks/{task}/files/{name}", () => ByteStream, Repeatable;
 
+    /// For `lote job list --output json`, which prints each run as Azure's interface writes it.
+    LIST_RUNS: Get "/jobs", () => ListPage<ResourceId>, Repeatable;
+
     // For `lote demo`, which shows the steps of a program for Azure.
     ADD_JOB: Post "/jobs", Value => (), Once;
     ADD_TASKS: Post "/jobs/{job}/addtaskcollection", Value => Value, Once;
-    TASK_COUNTS: Get "/jobs/{job}/taskcounts", () => JobTaskCounts, Repeatable;
-    LIST_TASKS: Get "/jobs/{job}/tasks", () => ListPage<BatchTask>, Repeatable;
 }
 
 type FileListRequest = RouteRequest<(), ListPage<BatchFile>>;

@@ -4,9 +4,8 @@
 //! it, or the request has not selected it. Times and durations stay in their ISO form.
 
 use anyhow::Context;
-use lote_api::job_status::jobs::ReportedTaskCounts;
 use lote_api::states::Reported;
-use lote_types::model::{AllocationState, JobState, NodeState, OutputTo, PoolState, TaskState};
+use lote_types::model::{AllocationState, JobState, NodeState, PoolState};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
@@ -54,81 +53,39 @@ pub struct BatchNode {
     pub is_dedicated: Option<bool>,
     pub running_tasks_count: Option<u64>,
     pub total_tasks_run: Option<u64>,
-    pub start_task_info: TaskExecution,
+    pub start_task_info: StartTaskExecution,
     pub errors: Vec<BatchFailure>,
 }
 
-/// A job, or a schedule's specification of its jobs.
+/// A schedule's specification of its jobs, or one of those jobs.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BatchJob {
     pub id: String,
     pub state: Reported<JobState>,
     pub creation_time: Option<String>,
-    pub constraints: JobConstraints,
     pub pool_info: Placement,
-    pub job_manager_task: BatchTask,
-    pub common_environment_settings: Vec<NameValue>,
-    pub metadata: Vec<NameValue>,
+    pub job_manager_task: ManagerTask,
     pub execution_info: JobExecution,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct JobConstraints {
-    pub max_task_retry_count: Option<i32>,
-}
-
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
 pub struct JobExecution {
-    pub pool_id: Option<String>,
     pub end_time: Option<String>,
-    pub terminate_reason: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct JobTaskCounts {
-    pub task_counts: Option<ReportedTaskCounts>,
-}
-
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct BatchTask {
-    pub id: String,
-    pub state: Reported<TaskState>,
-    pub display_name: Option<String>,
+pub struct ManagerTask {
     pub command_line: Option<String>,
-    pub environment_settings: Vec<NameValue>,
-    pub output_to: Option<OutputTo>,
-    pub node_info: Placement,
-    pub execution_info: TaskExecution,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct TaskExecution {
-    pub start_time: Option<String>,
-    pub end_time: Option<String>,
+pub struct StartTaskExecution {
     pub exit_code: Option<i64>,
-    pub result: Option<String>,
     pub failure_info: Option<BatchFailure>,
-}
-
-impl TaskExecution {
-    pub fn has_failed(&self) -> bool {
-        self.result.as_deref() == Some("failure")
-    }
-
-    /// Empty if there is no failure.
-    pub fn failure_code(&self) -> &str {
-        self.failure_info.as_ref().map_or("", |failure| &failure.code)
-    }
-
-    pub fn failure_message(&self) -> Option<&str> {
-        self.failure_info.as_ref().map(|failure| failure.message.as_str())
-    }
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -248,57 +205,11 @@ impl<T> Serialize for WithJson<T> {
     }
 }
 
-/// An answer of the Batch API. Unlike `deserialize`, these methods are not generic, so each type's
-/// deserializer is compiled only in this crate.
-pub trait BatchAnswer: Sized {
-    fn from_borrowed_json(json: &Value) -> serde_json::Result<Self>;
-
-    fn from_json(json: Value) -> serde_json::Result<Self> {
-        Self::from_borrowed_json(&json)
-    }
-}
-
-macro_rules! batch_answers {
-    ($($answer:ty),*) => {
-        $(
-            impl BatchAnswer for $answer {
-                fn from_borrowed_json(json: &Value) -> serde_json::Result<Self> {
-                    Self::deserialize(json)
-                }
-            }
-        )*
-    };
-}
-
-batch_answers!(BatchPool, BatchNode, BatchJob, JobTaskCounts, BatchTask);
-batch_answers!(BatchSchedule, BatchFile, ResourceId);
-
-impl BatchAnswer for Value {
-    fn from_borrowed_json(json: &Value) -> serde_json::Result<Self> {
-        Ok(json.clone())
-    }
-
-    fn from_json(json: Value) -> serde_json::Result<Self> {
-        Ok(json)
-    }
-}
-
-impl<T: BatchAnswer> BatchAnswer for WithJson<T> {
-    fn from_borrowed_json(json: &Value) -> serde_json::Result<Self> {
-        Self::from_json(json.clone())
-    }
-
-    fn from_json(json: Value) -> serde_json::Result<Self> {
-        Ok(WithJson { typed: T::from_borrowed_json(&json)?, json })
-    }
-}
-
-/// Reads an answer that is at hand as JSON. `null` counts as an answer without members.
-pub fn read<T: BatchAnswer + Default>(json: &Value) -> anyhow::Result<T> {
-    if json.is_null() {
-        return Ok(T::default());
-    }
-    T::from_borrowed_json(json).context("could not read the cluster's answer")
+/// Reads a pool that is at hand as JSON. `null` counts as a pool without members.
+pub fn read_pool(json: &Value) -> anyhow::Result<BatchPool> {
+    let pool =
+        Option::<BatchPool>::deserialize(json).context("could not read the cluster's answer")?;
+    Ok(pool.unwrap_or_default())
 }
 
 /// Sets those of `members` in the object `target` that are not `null`.
@@ -317,11 +228,11 @@ mod tests {
     #[test]
     fn an_answer_of_another_build_is_read_and_passed_on_unchanged() {
         let answer = json!({ "id": "1", "state": "hibernating", "newMember": [1] });
-        let task: WithJson<BatchTask> = read(&answer).unwrap();
+        let node = WithJson::<BatchNode>::deserialize(&answer).unwrap();
 
-        assert_eq!((task.id.as_str(), task.state.as_str()), ("1", "hibernating"));
-        assert_eq!(task.execution_info.failure_code(), "");
-        assert_eq!(json!(task), answer);
+        assert_eq!((node.id.as_str(), node.state.as_str()), ("1", "hibernating"));
+        assert!(node.errors.is_empty());
+        assert_eq!(json!(node), answer);
     }
 
     #[test]

@@ -34,7 +34,6 @@ use self::connection::tls::{self, ClusterHttp};
 use self::identity::{env_file, selected_account, sign_in};
 use self::local_cluster::{data_dir, personal_queue};
 
-use batch_types::BatchAnswer;
 pub use blobs::files::{FileChanged, FileTransfers};
 pub use blobs::{BlobFingerprint, ListedBlob};
 pub use call::Answer;
@@ -42,8 +41,7 @@ use connection::coordinator_failover::{CoordinatorSelector, CoordinatorTimeout, 
 use connection::retry_policy::RetryPolicy;
 use lote_api::access::credentials::sign;
 use lote_api::errors::Code;
-use lote_api::routes::FileRequest;
-pub use lote_api::routes::encode_segment;
+use lote_api::routes::{FileRequest, encode_segment};
 use lote_terminal::note;
 use reporting::api_error::{ApiError, ErrorBody};
 
@@ -106,26 +104,6 @@ enum ClientCredentials {
 struct StreamingResponse {
     coordinator: CoordinatorUrls,
     response: Response,
-}
-
-/// One page of a list of the Batch API.
-struct UntypedPage {
-    elements: Vec<Value>,
-    /// The path of the next page.
-    next: Option<String>,
-}
-
-impl UntypedPage {
-    fn parse(path: &str, body: &[u8]) -> anyhow::Result<UntypedPage> {
-        let mut page = parse_json(body)?;
-        let next = page["odata.nextLink"].as_str().map(path_and_query).transpose()?;
-        let elements = match page.as_object_mut().map(|page| page.remove("value")) {
-            Some(Some(Value::Array(elements))) => elements,
-            Some(None) => Vec::new(),
-            _ => bail!("could not read the response from {path}: it is not a list"),
-        };
-        Ok(UntypedPage { elements, next })
-    }
 }
 
 impl Client {
@@ -313,18 +291,14 @@ impl Client {
         }
     }
 
-    pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
+    #[cfg(test)]
+    async fn get(&self, path: &str) -> anyhow::Result<Value> {
         parse_json(&self.get_body(path).await?)
     }
 
-    /// Fetches a typed answer.
-    pub async fn fetch<T: BatchAnswer>(&self, path: &str) -> anyhow::Result<T> {
-        T::from_json(self.get(path).await?).map_err(|error| unreadable(path, error))
-    }
-
-    /// Like [`Client::get`], for commands that follow a job: waits for a cluster that restarts or
-    /// has lost its majority.
-    pub fn get_patiently<'a>(&'a self, path: &'a str) -> BoxFuture<'a, anyhow::Result<Value>> {
+    /// Fetches JSON for a command that follows a job: waits for a cluster that restarts or has lost
+    /// its majority.
+    fn get_patiently<'a>(&'a self, path: &'a str) -> BoxFuture<'a, anyhow::Result<Value>> {
         Box::pin(async move {
             let policy = RetryPolicy::LONG_OUTAGE;
             let mut retries = policy.start();
@@ -355,35 +329,6 @@ impl Client {
                 retries.pause_after(error).await?;
             }
         })
-    }
-
-    /// Like [`Client::get_patiently`], for a typed answer.
-    pub async fn fetch_patiently<T: BatchAnswer>(&self, path: &str) -> anyhow::Result<T> {
-        T::from_json(self.get_patiently(path).await?).map_err(|error| unreadable(path, error))
-    }
-
-    pub async fn list(&self, path: &str, limit: usize) -> anyhow::Result<Vec<Value>> {
-        self.fetch_list(path, limit).await
-    }
-
-    /// Fetches up to `limit` elements of a list, page by page.
-    pub async fn fetch_list<T: BatchAnswer>(
-        &self,
-        path: &str,
-        limit: usize,
-    ) -> anyhow::Result<Vec<T>> {
-        let mut all = Vec::new();
-        let mut next = Some(path.to_owned());
-        while let Some(path) = next.filter(|_| all.len() < limit) {
-            let page = UntypedPage::parse(&path, &self.get_body(&path).await?)?;
-            for element in page.elements {
-                all.push(T::from_json(element).map_err(|error| unreadable(&path, error))?);
-            }
-            next = page.next;
-        }
-
-        all.truncate(limit);
-        Ok(all)
     }
 
     /// Streams a file to `out` from the offset `offset`, and advances `offset`. An interrupted

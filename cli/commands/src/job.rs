@@ -18,11 +18,11 @@ mod wait;
 mod watch;
 
 use crate::times;
-use anyhow::bail;
+use anyhow::Context;
 use cancel_delete_hold::JobAction;
 use lote_client::batch_types::{BatchFile, WithJson};
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::jobs::{latest_runs, reference};
+use lote_client::jobs::{reference, views};
 use lote_client::{Client, azure_routes};
 use lote_files::sent_files::collect;
 use lote_jobs::follow::failures;
@@ -197,18 +197,14 @@ pub fn wait_for(jobs: &[String], common: &ClientOptions) -> anyhow::Result<ExitC
 async fn find_last_job(client: &Client) -> anyhow::Result<String> {
     let (newest, _) =
         list::fetch_newest(client, &list::JobListFilter::default(), LAST_JOB_SEARCH_LIMIT).await?;
-    for name in newest.into_iter().map(|job| job.job) {
-        if matches!(reference::is_notification(client, &name).await, Ok(false)) {
-            return Ok(name);
-        }
-    }
-    bail!("there are no jobs")
+    let last = newest.into_iter().find(|job| !job.is_notification);
+    last.map(|job| job.id).context("there are no jobs")
 }
 
 async fn list_task_files(common: &ClientOptions, job: &str, task: &str) -> anyhow::Result<()> {
     let client = client(common)?;
     let job = reference::resolve_lenient(&client, job).await?;
-    let job = latest_runs::find_latest_run(&client, &job, task).await?;
+    let job = views::latest_run(&client, &job, task).await?;
 
     let mut files =
         client.ask_list_with_json(azure_routes::LIST_TASK_FILES.at([&job, task])).await?;

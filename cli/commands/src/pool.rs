@@ -283,7 +283,7 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     add_members(&mut pool, arguments.settings());
     arguments.nodes.add_to_request(&mut pool);
 
-    let planned: BatchPool = batch_types::read(&pool)?;
+    let planned = batch_types::read_pool(&pool)?;
     let size = one_line(&planned.vm_size);
     let slots = u64::from(planned.task_slots_per_node.unwrap_or(1));
     ensure!(

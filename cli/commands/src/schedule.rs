@@ -260,7 +260,7 @@ async fn fetch_job_statuses(client: &Client, ids: &[String]) -> BTreeMap<String,
         let query =
             QueueFilter { ids: ids.to_vec(), ..QueueFilter::default() }.with(TaskDetail::Counts);
         match client.jobs(query).await {
-            Ok(list) => statuses.extend(list.into_jobs().map(|job| (job.id, job.standing))),
+            Ok(list) => statuses.extend(list.into_jobs().map(|job| (job.id.clone(), job.status()))),
             Err(error) => {
                 note!("could not check whether any scheduled jobs have failed: {error:#}")
             }

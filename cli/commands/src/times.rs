@@ -8,9 +8,13 @@ use lote_types::parse::duration::Seconds;
 use std::str::FromStr;
 
 /// The time since `at`, e.g. `2 min`.
-pub fn age(at: Option<&str>) -> String {
-    at.and_then(Timestamp::parse)
-        .map_or_else(|| "-".to_owned(), |at| format::age(clock::wall().since_ms(at)))
+pub fn age(at_ms: u64) -> String {
+    format::age(clock::wall().since_ms(Timestamp(at_ms)))
+}
+
+/// The duration between two times of a view, or until now if the end is missing.
+pub fn elapsed(from_ms: u64, until_ms: Option<u64>) -> String {
+    format::duration(until_ms.map_or_else(clock::wall, Timestamp).since_ms(Timestamp(from_ms)))
 }
 
 /// Formats a past time as `2 min ago`.
@@ -84,7 +88,7 @@ mod tests {
 
     #[test]
     fn what_has_no_time_has_a_dash() {
-        assert_eq!([age(None), ago(None), took(None, None)], ["-"; 3]);
+        assert_eq!([ago(None), took(None, None)], ["-"; 2]);
         let [from, until] = ["2026-12-22T18:46:35.69Z", "2026-12-22T19:50:36Z"].map(Some);
         assert_eq!(took(from, until), "1 h 4 min");
         assert_eq!(

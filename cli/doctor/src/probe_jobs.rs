@@ -9,12 +9,13 @@ use crate::probe_programs::{self, Probe};
 use crate::report::CheckOutcome;
 use lote_api::errors::Code;
 use lote_api::job_control::submission::Submission;
-use lote_api::job_status::inspect_job_and_task::TaskDetails;
+use lote_api::job_status::inspect_job_and_task::TaskInspection;
 use lote_api::routes;
 use lote_api::task_details::running_tasks::SignalRequest;
-use lote_client::batch_types::{BatchTask, TaskExecution};
+use lote_api::task_details::task_views::TaskView;
 use lote_client::connection::outage_retry;
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
+use lote_client::jobs::views;
 use lote_client::reporting::api_error;
 use lote_client::{Client, azure_routes, has_code, is_transient};
 use lote_jobs::submit::send;
@@ -143,10 +144,6 @@ impl ProbeJob {
             Some(TaskResources { resources, is_preemptible: true, ..TaskResources::default() });
         self
     }
-
-    fn path(&self) -> String {
-        format!("/jobs/{}", self.submission.id)
-    }
 }
 
 pub struct ProbeRunner {
@@ -240,22 +237,23 @@ impl ProbeRunner {
         let inspect =
             async || outage_retry::with_retries(|| self.client.ask(request.clone())).await;
         self.poll(async || {
-            let task = inspect().await?;
-            if task.attempts_given == 0 && submitted.elapsed() > PLACEMENT_TIMEOUT {
-                let reason =
-                    task.waits_because.unwrap_or_else(|| "the check's job has ended".to_owned());
+            let inspection = inspect().await?;
+            if inspection.attempts_given == 0 && submitted.elapsed() > PLACEMENT_TIMEOUT {
+                let reason = inspection
+                    .waits_because
+                    .unwrap_or_else(|| "the check's job has ended".to_owned());
                 return Err(ProbeError::NotRun(format!("there is no room for a task: {reason}")));
             }
-            Ok((task.attempts_given > 0).then_some(()))
+            Ok((inspection.attempts_given > 0).then_some(()))
         })
         .await?;
 
         let started = self.poll(async || {
-            let task = inspect().await?;
-            if has_failed_prolog(&task) {
+            let inspection = inspect().await?;
+            if has_failed_prolog(&inspection) {
                 return Err(ProbeError::PrologFailed);
             }
-            Ok((task.state != TaskState::Active).then_some(()))
+            Ok((inspection.task.state != TaskState::Active).then_some(()))
         });
         timeout(START_TIMEOUT, started).await.map_err(|_| {
             self.has_given_up.set(true);
@@ -303,14 +301,13 @@ impl ProbeRunner {
 
     /// Deletes the job, and waits until its resources are free.
     pub async fn delete(&self, job: &ProbeJob) {
-        let path = job.path();
         let delete = azure_routes::DELETE_RUN.at([&job.submission.id]);
         let deletion = async {
             let mut response =
                 outage_retry::with_retries(|| self.client.call(delete.clone())).await.map(drop);
             while response.is_ok() {
                 sleep(FIRST_POLL_INTERVAL).await;
-                response = self.client.get(&path).await.map(drop);
+                response = views::job(&self.client, &job.submission.id).await.map(drop);
             }
             response.is_err_and(|error| has_code(&error, Code::JobNotFound))
         };
@@ -338,24 +335,20 @@ impl ProbeRunner {
         }
     }
 
-    async fn fetch_task(&self, job: &ProbeJob) -> anyhow::Result<BatchTask> {
-        self.client.fetch_patiently(&format!("{}/tasks/{TASK_ID}", job.path())).await
-    }
-
     /// False while the task has not ended.
     async fn has_succeeded(&self, job: &ProbeJob) -> Result<bool, ProbeError> {
-        let task = self.fetch_task(job).await?;
-        let execution = &task.execution_info;
+        let task =
+            self.client.ask_patiently(views::task_in_run(&job.submission.id, TASK_ID)).await?;
         if task.state != TaskState::Completed {
             return Ok(false);
         }
-        if execution.failure_info.is_none() {
+        if task.failure.is_none() {
             return Ok(true);
         }
 
         // The exit code still explains a task whose output cannot be read.
         let errors = self.read_task_file(job, "stderr.txt").await.unwrap_or_default();
-        Err(explain_failure(execution, &errors))
+        Err(explain_failure(&task, &errors))
     }
 
     async fn read_task_file(&self, job: &ProbeJob, file: &str) -> anyhow::Result<String> {
@@ -369,7 +362,7 @@ impl ProbeRunner {
 }
 
 /// Such a task waits again, although it may run only on that machine.
-fn has_failed_prolog(task: &TaskDetails) -> bool {
+fn has_failed_prolog(task: &TaskInspection) -> bool {
     let cause = RestartCause::PrologFailed.to_string();
     task.attempts.iter().any(|attempt| attempt.outcome.ends_with(&cause))
 }
@@ -380,8 +373,8 @@ pub fn unsupported_by_worker() -> ProbeError {
     )
 }
 
-fn explain_failure(execution: &TaskExecution, errors: &str) -> ProbeError {
-    let message = execution.failure_message().unwrap_or_default().to_owned();
+fn explain_failure(task: &TaskView, errors: &str) -> ProbeError {
+    let message = task.failure_message().unwrap_or_default().to_owned();
     let last_error: String = errors
         .lines()
         .last()
@@ -390,7 +383,7 @@ fn explain_failure(execution: &TaskExecution, errors: &str) -> ProbeError {
         .take(QUOTED_CHARS_MAX)
         .collect();
 
-    match (execution.failure_code(), execution.exit_code) {
+    match (task.failure_code(), task.exit_code) {
         ("TaskOverMemory", _) => ProbeError::OverMemory,
         ("TaskEnded", _)
             if EndCause::from_failure("TaskEnded", &message) == Some(EndCause::TimeLimit) =>
@@ -399,7 +392,7 @@ fn explain_failure(execution: &TaskExecution, errors: &str) -> ProbeError {
         }
         ("TaskEnded", _) => ProbeError::NotRun(message),
         ("FailureExitCode", Some(code))
-            if code == i64::from(probe_programs::UNKNOWN_PROBE_EXIT_CODE) =>
+            if code == i32::from(probe_programs::UNKNOWN_PROBE_EXIT_CODE) =>
         {
             unsupported_by_worker()
         }

@@ -7,10 +7,11 @@
 //! otherwise use old files.
 
 use anyhow::Context;
-use lote_client::batch_types::BatchJob;
+use lote_client::Client;
+use lote_client::jobs::views;
 use lote_client::local_cluster::data_dir::state_home;
-use lote_client::{Client, encode_segment};
 use lote_shared::atomic_file::{self, OWNER_ONLY};
+use lote_types::model::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -61,10 +62,8 @@ impl RecordEntry {
         run: &str,
         kind: &'static str,
     ) -> anyhow::Result<RecordEntry> {
-        let job: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await?;
-        let created =
-            job.creation_time.context("the cluster did not say when the job was created")?;
-        let subject = format!("{kind} {created}");
+        let job = views::job(client, run).await?;
+        let subject = format!("{kind} {}", Timestamp(job.created));
         Ok(RecordEntry::new(&client.identity(), &job.id, kind, subject))
     }
 

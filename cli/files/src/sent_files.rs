@@ -24,15 +24,11 @@ use lote_terminal::note;
 use lote_types::content::Md5Hasher;
 use lote_types::model::files::file::{FILES_PREFIX, PRIVATE_FILES_PREFIX};
 use lote_types::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
-
-/// The key of the job's metadata item that names the container.
-pub use lote_types::model::FILES_METADATA as METADATA;
 
 const FILES_MAX: usize = 100_000;
 /// How many containers are searched for files that are already uploaded.
@@ -521,14 +517,6 @@ async fn find_reusable_blobs(
         }
     }
     Ok(known)
-}
-
-/// The container that holds a job's files, according to the job's metadata.
-pub fn job_container(job: &Value) -> Option<&str> {
-    let items = job["metadata"].as_array()?;
-    items.iter().find(|item| item["name"] == METADATA)?["value"]
-        .as_str()
-        .filter(|name| name.starts_with(FILES_PREFIX))
 }
 
 #[cfg(test)]

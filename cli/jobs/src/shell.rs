@@ -13,12 +13,12 @@ use futures::SinkExt;
 use lote_api::errors::Code;
 use lote_api::routes;
 use lote_api::task_details::running_tasks::StreamStart;
-use lote_client::batch_types::BatchTask;
 use lote_client::connection::websocket::{
     WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
 };
 use lote_client::interrupts::Interrupts;
-use lote_client::{Client, encode_segment, has_code};
+use lote_client::jobs::views;
+use lote_client::{Client, has_code};
 use lote_shared::tty::{LocalTerminal, RawMode};
 use lote_terminal::{Output, note};
 use lote_types::model::TaskState;
@@ -151,14 +151,13 @@ async fn relay_with_reconnect(
     let mut lost_at: Option<Instant> = None;
     loop {
         let LocalTerminal { rows, columns, .. } = LocalTerminal::look()?;
-        let path = routes::TASK_TERMINAL
+        let request = routes::TASK_TERMINAL
             .at([job, SHELL_TASK_ID])
             .query("rows", &rows)
             .query("columns", &columns)
-            .optional_query("after", offset)
-            .path();
+            .optional_query("after", offset);
 
-        match client.socket(&path).await {
+        match client.socket(&request).await {
             Ok((sender, receiver)) => {
                 if lost_at.take().is_some() {
                     Output::Stderr.print("lote: connected again\r\n");
@@ -182,8 +181,7 @@ async fn relay_with_reconnect(
             // Do not retry a permanent error, such as a missing job or denied access.
             Err(error) if !is_retryable(&error) => return Err(error),
             Err(error) => {
-                let path = format!("/jobs/{}/tasks/{SHELL_TASK_ID}", encode_segment(job));
-                let task = client.fetch::<BatchTask>(&path).await;
+                let task = client.ask(views::task_in_run(job, SHELL_TASK_ID)).await;
                 if task.is_ok_and(|task| task.state == TaskState::Completed) {
                     return Ok(ConnectionEnd::CommandEnded);
                 }

@@ -63,7 +63,8 @@ impl RouteState {
         start_conditions::service(config);
         slurm_options::service(config);
         native::job_control::change_resources::service(config);
-        native::job_status::job_overview::service(config);
+        native::job_status::job_views::service(config);
+        native::job_status::released_routes::service(config);
         native::job_status::job_names::service(config);
         native::job_control::job_cleanup::service(config);
         native::file_storage::job_files::service(config);
@@ -75,7 +76,7 @@ impl RouteState {
         people_admin::service(config, self.storage.clone());
         resource_usage::service(config);
         native::task_details::task_history::service(config);
-        native::task_details::task_table::service(config);
+        native::task_details::task_views::service(config);
         native::task_details::task_waits::service(config);
         signals::service(config);
         native::task_details::python_calls::service(config);

@@ -5,7 +5,7 @@ pub mod outcomes;
 
 use crate::capacity::pools::{NodeChangeRequest, PoolSizes, RemovalPreparation, RemovalReadiness};
 use crate::errors::Code;
-use crate::job_control::retry::JobRuns;
+use crate::job_status::job_views::{JobView, RunView};
 use lote_types::model::pools::size_catalogue::parse_cores;
 use serde::Deserialize;
 use serde_json::Value;
@@ -44,7 +44,7 @@ pub trait ActionTarget {
 
     async fn request_change(&self, request: ChangeRequest<'_>) -> Result<(), Self::Error>;
 
-    async fn job_runs(&self, job: &str) -> Result<JobRuns, Self::Error>;
+    async fn job_view(&self, job: &str) -> Result<JobView, Self::Error>;
 
     async fn prepare_removal(
         &self,
@@ -76,11 +76,11 @@ async fn try_change<T: ActionTarget>(
 
 /// Cancels a job with all its runs, and describes the outcome.
 pub async fn cancel_job<T: ActionTarget>(target: &T, job: &str) -> Result<&'static str, T::Error> {
-    let runs = target.job_runs(job).await?;
+    let runs = target.job_view(job).await?.runs;
     let has_ended = [Code::JobCompleted, Code::JobBeingTerminated];
 
     let mut was_open = false;
-    for run in runs.ids(job) {
+    for RunView { id: run, .. } in &runs {
         was_open |= try_change(target, ChangeRequest::TerminateRun { run }, &has_ended).await?;
     }
     Ok(if was_open { "is being cancelled" } else { "had already ended" })
@@ -95,16 +95,16 @@ pub async fn cancel_task<T: ActionTarget>(
     try_change(target, ChangeRequest::TerminateTask { run, task }, &[Code::TaskCompleted]).await
 }
 
-/// Patches one of a job's `runs`. An earlier run that has ended gets `patch_for_ended` instead,
-/// unless that is `null`.
+/// Patches one run of a job. An earlier run that has ended gets `patch_for_ended` instead, unless
+/// that is `null`. If all runs have ended, the cluster refuses the current one, and says why.
 pub async fn patch_run<T: ActionTarget>(
     target: &T,
-    run: &str,
-    runs: &JobRuns,
+    run: &RunView,
     patch: &Value,
     patch_for_ended: &Value,
 ) -> Result<(), T::Error> {
-    let harmless: &[Code] = if runs.is_earlier(run) { &[Code::JobCompleted] } else { &[] };
+    let harmless: &[Code] = if run.is_current { &[] } else { &[Code::JobCompleted] };
+    let run = run.id.as_str();
     let is_patched = try_change(target, ChangeRequest::PatchRun { run, patch }, harmless).await?;
     if is_patched || patch_for_ended.is_null() {
         return Ok(());

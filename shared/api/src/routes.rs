@@ -339,7 +339,7 @@ mod tests {
         let request = INSPECT_TASK.at(["a/b?", "{task}"]).query("word", &"x&y").query("most", &2);
         assert_eq!(
             request.into_encoded().path,
-            "/lote/inspect/tasks/a%2Fb%3F/%7Btask%7D?word=x%26y&most=2"
+            "/lote/inspect/tasks/a%2Fb%3F/%7Btask%7D/view?word=x%26y&most=2"
         );
     }
 

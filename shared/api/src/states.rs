@@ -5,7 +5,9 @@ use crate::job_status::job_views::JobStatus;
 use lote_types::model::{
     AllocationState, JobState, MemberRole, NodeState, PoolState, SchedulingState, TaskState,
 };
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 use std::fmt;
 
 /// A state as a coordinator reports it. In JSON it is the state's name.
@@ -76,6 +78,13 @@ impl<'de, T: NamedState> Deserialize<'de> for Reported<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(Reported::from_name(&String::deserialize(deserializer)?))
     }
+}
+
+/// Deserialises a value, or returns `None` if only a later build can parse it.
+pub(crate) fn deserialize_if_known<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    Ok(T::deserialize(Value::deserialize(deserializer)?).ok())
 }
 
 /// The state of a worker, or `Leaving` for a coordinator that is being removed.

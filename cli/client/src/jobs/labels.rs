@@ -6,7 +6,7 @@ use crate::common_options::stdout_is_terminal;
 use crate::{Client, error_status};
 use lote_api::job_status::job_mentions;
 use lote_api::job_status::job_names::JobMatches;
-use lote_api::job_status::jobs::JobSummary;
+use lote_api::job_status::job_views::JobView;
 use lote_api::routes::{self, RouteRequest};
 use lote_terminal::Output;
 use lote_terminal::output::one_line;
@@ -18,12 +18,10 @@ use tokio::time::timeout;
 pub(super) const OPTIONAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps the label of a job for later messages, if these go to a terminal.
-pub fn remember(job: &JobSummary) {
-    if let Some(label) = &job.label
-        && stdout_is_terminal()
-    {
-        let name = label.name.as_deref().map(one_line);
-        Output::remember_label(&job.job, JobLabel { name, ..*label });
+pub fn remember(job: &JobView) {
+    if stdout_is_terminal() {
+        let name = job.label.name.as_deref().map(one_line);
+        Output::remember_label(&job.id, JobLabel { name, ..job.label });
     }
 }
 

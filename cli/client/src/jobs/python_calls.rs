@@ -1,8 +1,7 @@
 //! Recognises the jobs of `lote.Executor`, which cannot be retried.
 
-use super::first_task;
+use super::views::first_task;
 use crate::Client;
-use crate::batch_types::{self, BatchTask};
 use anyhow::Context;
 use lote_api::actions::runs_python_call;
 
@@ -11,6 +10,5 @@ pub use lote_api::actions::outcomes::PYTHON_RETRY_ADVICE as RETRY_ADVICE;
 /// Whether `lote.Executor` has submitted the job.
 pub async fn is_executor_job(client: &Client, job: &str) -> anyhow::Result<bool> {
     let task = first_task(client, job).await.context("could not read the job's first task")?;
-    let task: BatchTask = batch_types::read(&task)?;
-    Ok(task.command_line.as_deref().is_some_and(runs_python_call))
+    Ok(task.is_some_and(|task| runs_python_call(&task.command)))
 }

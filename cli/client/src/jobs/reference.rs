@@ -6,19 +6,18 @@
 //! a job take none.
 
 use super::labels::{self, OPTIONAL_LOOKUP_TIMEOUT};
-use crate::batch_types::BatchJob;
+use super::views;
 use crate::common_options::stdout_is_terminal;
 use crate::reporting::error_report::cluster_error;
-use crate::{Client, encode_segment, has_code};
+use crate::{Client, has_code};
 use anyhow::bail;
 use lote_api::errors::Code;
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_status::job_names::JobMatches;
-use lote_api::job_status::jobs::JobSummary;
-use lote_api::routes;
+use lote_api::job_status::job_views::JobView;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
-use lote_types::model::{JobId, JobLabel, NOTIFY_METADATA};
+use lote_types::model::{JobId, JobLabel};
 use tokio::time::timeout;
 
 /// The latest job is looked for among this many, and then among the larger number.
@@ -115,7 +114,7 @@ async fn find_by_name(client: &Client, word: &str) -> anyhow::Result<Option<Stri
     let matches = labels::read_matches(client.ask_patiently(labels::matches_request(word)).await)?;
     match matches.by_name.as_slice() {
         [] => Ok(matches.by_id.is_some().then(|| word.to_owned())),
-        [job] => Ok(Some(job.job.clone())),
+        [job] => Ok(Some(job.id.clone())),
         _ => {
             let message = format!(
                 "several of your jobs are named `{}`; specify one of them by its number: {}",
@@ -146,7 +145,7 @@ async fn refuse_name(client: &Client, word: &str) -> Result<(), NameInsteadOfId>
 
 /// Lists jobs that have the same name: `@5 (running), @3 (failed)`.
 fn list_namesakes(matches: &JobMatches) -> String {
-    let describe = |job: &JobSummary| format!("@{} ({})", job.number, one_line(job.status_name()));
+    let describe = |job: &JobView| format!("@{} ({})", job.number, one_line(job.status_name()));
     let listed: Vec<String> = matches.by_name.iter().map(describe).collect();
     let more = if matches.has_more { ", and more (see `lote queue`)" } else { "" };
     format!("{}{more}", listed.join(", "))
@@ -158,7 +157,7 @@ async fn guess_reference(client: &Client, argument: &str) -> Option<String> {
     if argument != "last" && argument.parse::<u64>().is_err() {
         return None;
     }
-    match client.get(&format!("/jobs/{}?$select=id", encode_segment(argument))).await {
+    match views::job(client, argument).await {
         Err(error) if has_code(&error, Code::JobNotFound) => find(client, argument).await.ok()?,
         _ => None,
     }
@@ -187,20 +186,13 @@ pub async fn find(client: &Client, reference: &str) -> anyhow::Result<Option<Str
 /// count.
 async fn find_own_latest(client: &Client) -> anyhow::Result<Option<String>> {
     for limit in LATEST_SEARCH_LIMITS {
-        let request = routes::NEWEST_JOBS.request().query("mine", &true).query("most", &limit);
-        let newest = client.ask(request).await?;
+        let newest = views::newest_jobs(client, "mine=true", limit).await?;
         for job in newest.jobs {
-            let is_scheduled = JobId::new(&job.job).is_ok_and(|id| id.schedule().is_some());
-            if !job.is_retry && !is_scheduled && !is_notification(client, &job.job).await? {
-                return Ok(Some(job.job));
+            let is_scheduled = JobId::new(&job.id).is_ok_and(|id| id.schedule().is_some());
+            if !job.is_retry && !is_scheduled && !job.is_notification {
+                return Ok(Some(job.id));
             }
         }
     }
     Ok(None)
-}
-
-/// Whether `--notify` made this job.
-pub async fn is_notification(client: &Client, job: &str) -> anyhow::Result<bool> {
-    let job: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(job))).await?;
-    Ok(job.metadata.iter().any(|item| item.name == NOTIFY_METADATA))
 }

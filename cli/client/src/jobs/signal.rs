@@ -3,9 +3,10 @@
 use crate::{Client, has_code};
 use futures::{StreamExt, stream};
 use lote_api::errors::Code;
-use lote_api::job_status::job_views::{JobView, TaskView};
+use lote_api::job_status::job_views::JobView;
 use lote_api::routes;
 use lote_api::task_details::running_tasks;
+use lote_api::task_details::task_views::TaskView;
 use lote_types::model::signal_number;
 
 const CONCURRENT_REQUESTS_MAX: usize = 16;
@@ -25,7 +26,7 @@ pub async fn send<'a>(
 ) -> anyhow::Result<usize> {
     let signal_task = async |(job, task): (&JobView, &TaskView)| {
         let run = task.retry.as_ref().unwrap_or(&job.id);
-        match client.ask(routes::SIGNAL_TASK.at([run, &task.task]).body(&signal)?).await {
+        match client.ask(routes::SIGNAL_TASK.at([run, &task.id]).body(&signal)?).await {
             Err(error) if has_code(&error, Code::TaskCompleted) => Ok(0),
             response => Ok(usize::from(response?.is_sent)),
         }

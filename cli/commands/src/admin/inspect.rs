@@ -6,27 +6,27 @@ use lote_api::capacity::inspect_pool_and_node::{
     ActorGroup, NodeDetails, NodeSummary, PoolDetails,
 };
 use lote_api::file_storage::job_files::JobFiles;
-use lote_api::job_status::inspect_job_and_task::{AttemptDetails, JobDetails, TaskDetails};
+use lote_api::job_status::inspect_job_and_task::{AttemptDetails, JobInspection, TaskInspection};
 use lote_api::job_status::job_overview::JobOverview;
-use lote_api::job_status::job_views::JobStatus;
-use lote_api::job_status::jobs::{FailureSummary, JobSummary};
+use lote_api::job_status::job_views::{JobStatus, JobView};
+use lote_api::job_status::jobs::FailureSummary;
+use lote_api::job_status::released_shapes::{JobDetails, TaskDetails};
 use lote_api::routes::{self, RouteRequest};
 use lote_api::task_details::resource_usage::{
     JobUse, MachineUse, SEES_NO_GPU_NOTE, WAITS_FOR_STORAGE_NOTE,
 };
-use lote_api::task_details::task_table::TaskStatus;
+use lote_api::task_details::task_views::{TaskStatus, TaskView};
 use lote_api::wording;
-use lote_client::batch_types::BatchTask;
+use lote_client::Client;
 use lote_client::common_options::{
     ClientOptions, choose_wording, plain_sentence, stdout_is_terminal,
 };
-use lote_client::jobs::{details, labels, latest_runs, reference};
-use lote_client::{Client, encode_segment};
+use lote_client::jobs::{labels, reference};
 use lote_jobs::follow::{failures, progress, stored_files};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use lote_terminal::{errln, note, outln, say};
 use lote_types::format::{duration, size};
-use lote_types::model::{EndCause, JobLabel, JobState};
+use lote_types::model::{EndCause, JobLabel, Timestamp};
 use lote_types::spec::stored_job::STORAGE_PREFIX;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -34,6 +34,7 @@ use std::process::ExitCode;
 
 /// Maximum number of nodes whose failures are shown.
 const FAILURES_SHOWN_MAX: usize = 3;
+const QUERY_FAILED: &str = "could not query the coordinator";
 const NOT_THE_LEADER: &str = "scheduling details are only available from the leading coordinator, \
      and this coordinator is not the leader; `lote status` shows which one is";
 
@@ -123,7 +124,7 @@ async fn show(arguments: InspectArguments) -> anyhow::Result<()> {
 
 /// Returns the raw answer, so that `--output json` keeps the fields of other builds.
 async fn inspect<A>(client: &Client, request: RouteRequest<(), A>) -> anyhow::Result<Value> {
-    client.call(request).await.context("could not query the coordinator")?.json()
+    client.call(request).await.context(QUERY_FAILED)?.json()
 }
 
 /// Usage is optional: the caller may not be allowed to read it.
@@ -132,9 +133,10 @@ async fn fetch_usage<A>(client: &Client, request: RouteRequest<(), A>) -> Value 
 }
 
 async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::Result<()> {
-    let mut response = inspect(client, routes::INSPECT_JOB.at([id])).await?;
+    let request = routes::INSPECT_JOB.at([id]).query("overview", &true);
+    let mut inspection = client.ask(request).await.context(QUERY_FAILED)?;
+    let overview = *inspection.job.overview.take().unwrap_or_default();
     let usage = fetch_usage(client, routes::JOB_USAGE.at([id])).await;
-    let overview = client.ask(routes::JOB_OVERVIEW.at([id])).await?;
     let job_history = history::fetch_job_history(client, id).await?;
     // Scripts get the counts of all tasks that a stage has ever had.
     let files = if output == OutputFormat::Text && stdout_is_terminal() {
@@ -144,6 +146,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     };
 
     if output == OutputFormat::Json {
+        let mut response = serde_json::to_value(JobDetails::from(inspection))?;
         response["history"] = serde_json::to_value(job_history)?;
         if files != JobFiles::default() {
             response["files"] = serde_json::to_value(files)?;
@@ -153,20 +156,20 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         return lote_client::common_options::print_json_value(&response);
     }
 
-    let mut job = routes::INSPECT_JOB.decode(&response)?;
-    let active_in_run = add_retries(client, id, &mut job).await?;
-    let own_counts = progress::of_last_submission(job.counts, files.own_tasks);
-    job.counts.succeeded = job.counts.succeeded.min(own_counts.succeeded);
-    let failure_rows = fetch_failure_rows(client, &job).await?;
-    let failure_table = render_failure_table(&job, &failure_rows);
-    for message in job.waiting.iter().map(|group| &group.because).chain(&job.turn) {
+    let own_counts = progress::of_last_submission(inspection.job.counts(), files.own_tasks);
+    inspection.job.succeeded = inspection.job.succeeded.min(own_counts.succeeded);
+    let job = &inspection.job;
+    let failure_rows = fetch_failure_rows(client, job).await?;
+    let failure_table = render_failure_table(job, &failure_rows);
+    let waits = inspection.current_waits();
+    for message in waits.groups.iter().map(|group| &group.because).chain(&waits.turn) {
         labels::look_up_mentioned(client, message).await;
     }
 
     let mut lines = if stdout_is_terminal() {
-        render_job_for_terminal(&job, &overview, &failure_rows, active_in_run)
+        render_job_for_terminal(&inspection, &overview, &failure_rows)
     } else {
-        [render_job_counts(&job, &failure_rows), render_waiting_tasks(&job, active_in_run)].concat()
+        [render_job_counts(&inspection, &failure_rows), render_waiting_tasks(&inspection)].concat()
     };
     if let Some(problem) = overview.machine_problem()
         && !stdout_is_terminal()
@@ -174,13 +177,13 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         note!("{problem}");
     }
     if overview.has_reached_max_failures {
-        lines.push(plain_sentence(&wording::failure_limit_reached(&job.job)));
+        lines.push(plain_sentence(&wording::failure_limit_reached(&job.id)));
     }
     outln!("{}", plain(&lines.join("\n")));
 
     let usage = routes::JOB_USAGE.decode(&usage).ok();
     let transfer_note = usage.as_ref().and_then(JobUse::transfer_note);
-    for line in render_job_notes(&job, usage) {
+    for line in render_job_notes(&inspection, usage) {
         say!("{line}");
     }
     print_outside_pipe(transfer_note);
@@ -191,7 +194,8 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     print_outside_pipe(file_lines.chain(history_lines));
     print_outside_pipe(failure_table.map(|table| format!("\n{table}")));
     failures::print_explanations(client, id, &failure_rows).await;
-    failures::print_start_task_failure(client, &job.pool).await;
+    let pool = job.first_run().map_or(&job.pool, |run| &run.pool);
+    failures::print_start_task_failure(client, pool).await;
     Ok(())
 }
 
@@ -206,23 +210,19 @@ fn print_outside_pipe(lines: impl IntoIterator<Item = String>) {
     }
 }
 
-async fn fetch_failure_rows(
-    client: &Client,
-    job: &JobDetails,
-) -> anyhow::Result<Vec<FailureSummary>> {
-    if job.counts.failed == 0 {
+async fn fetch_failure_rows(client: &Client, job: &JobView) -> anyhow::Result<Vec<FailureSummary>> {
+    if job.failed == 0 {
         return Ok(Vec::new());
     }
 
     // Cancelled tasks never join a group, so only a job that has failed by itself is worth a wait.
-    let status = job.with_retries.as_ref().and_then(|summary| summary.standing.as_ref());
-    let is_patient = status.is_some_and(|status| *status == JobStatus::Failed);
-    failures::fetch_rows(client, &job.job, is_patient).await
+    let is_patient = job.standing == JobStatus::Failed;
+    failures::fetch_rows(client, &job.id, is_patient).await
 }
 
 /// The table that says why tasks have failed. A terminal needs none for a job of one task, because
 /// the overview has its exit code and its last error.
-fn render_failure_table(job: &JobDetails, rows: &[FailureSummary]) -> Option<String> {
+fn render_failure_table(job: &JobView, rows: &[FailureSummary]) -> Option<String> {
     let tasks: u64 = task_counts(job, rows).iter().map(|(_, count)| count).sum();
     let is_in_overview = tasks == 1 && stdout_is_terminal();
 
@@ -238,36 +238,29 @@ async fn print_task(
     task: &str,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    // Inspect the task's latest run. Fall back to the first run if the caller may not read the
-    // job's tasks.
-    let run =
-        latest_runs::find_latest_run(client, job, task).await.unwrap_or_else(|_| job.to_owned());
-    let mut response = inspect(client, routes::INSPECT_TASK.at([&run, task])).await?;
-    let path = format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(task));
-    let command: BatchTask =
-        client.fetch(&format!("{path}?$select=commandLine,displayName")).await?;
-    let usage = fetch_usage(client, routes::TASK_USAGE.at([&run, task])).await;
+    let inspection =
+        client.ask(routes::INSPECT_TASK.at([job, task])).await.context(QUERY_FAILED)?;
+    let view = &inspection.task;
+    let usage = fetch_usage(client, routes::TASK_USAGE.at([&view.run, task])).await;
 
     let machines = routes::TASK_USAGE.decode(&usage).unwrap_or_default();
-    let task_details = routes::INSPECT_TASK.decode(&response)?;
-    labels::look_up(client, &run).await;
-    if let Some(reason) = &task_details.waits_because {
+    labels::look_up(client, &view.run).await;
+    if let Some(reason) = &inspection.waits_because {
         labels::look_up_mentioned(client, reason).await;
     }
-    let attempts = &task_details.attempts;
+    let attempts = &inspection.attempts;
     let mut notes: Vec<String> = attempts.iter().filter_map(describe_machine).collect();
     notes.extend(attempts.iter().filter_map(describe_transfers));
     notes.extend(attempts.iter().filter_map(describe_peer_downloads));
-    let pool = task_details.pool.clone();
-    let text = render_task(task_details, &command, &machines);
 
-    response["command"] = command.command_line.into();
-    response["name"] = command.display_name.into();
+    let mut response = serde_json::to_value(TaskDetails::from(inspection.clone()))?;
+    response["command"] = shown_command(view).into();
+    response["name"] = view.name.as_deref().into();
     response["use"] = usage;
-    print_result(output, &response, &text)?;
+    print_result(output, &response, &render_task(&inspection, &machines))?;
     if matches!(output, OutputFormat::Text) {
         print_outside_pipe(notes);
-        failures::print_start_task_failure(client, &pool).await;
+        failures::print_start_task_failure(client, &inspection.pool).await;
     }
     Ok(())
 }
@@ -291,22 +284,6 @@ fn describe_peer_downloads(attempt: &AttemptDetails) -> Option<String> {
     Some(format!("attempt {} pulled {pulled} of its files from other workers", attempt.attempt))
 }
 
-/// Gives a job the counts that `lote job list` shows, and the wait reasons of its current run.
-/// Returns the number of active tasks in that run.
-async fn add_retries(client: &Client, id: &str, job: &mut JobDetails) -> anyhow::Result<u64> {
-    let Some(summary) = &job.with_retries else { return Ok(job.counts.active) };
-    job.counts = summary.counts.unwrap_or(job.counts);
-
-    let runs = latest_runs::fetch(client, id).await?;
-    if runs.retries.is_empty() {
-        return Ok(job.counts.active);
-    }
-
-    let current = details(client, &runs.current).await?;
-    (job.waiting, job.turn) = (current.waiting, current.turn);
-    Ok(current.counts.active)
-}
-
 /// Formats names and their values, one pair per line.
 fn align_pairs(pairs: &[(&str, String)]) -> Vec<String> {
     let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
@@ -318,30 +295,21 @@ fn table_or(if_empty: &str, headings: &[&str], rows: impl Iterator<Item = Vec<St
     if rows.is_empty() { if_empty.to_owned() } else { table(headings, &rows) }
 }
 
-fn state_label(job: &JobDetails) -> String {
-    let status = |job: &JobSummary| choose_wording(job.status_description(), job.status_text());
-    one_line(&job.with_retries.as_ref().map_or_else(|| job.state.to_string(), status))
+fn state_label(job: &JobView) -> String {
+    one_line(&choose_wording(job.status_description(), job.status_text()))
 }
 
-/// Whether the job starts no more tasks, so that those that have not run do not wait either.
-fn is_over(job: &JobDetails) -> bool {
-    let state = job.with_retries.as_ref().map_or(&job.state, |summary| &summary.state);
-    [JobState::Terminating, JobState::Completed, JobState::Deleting]
-        .into_iter()
-        .any(|ended| *state == ended)
-}
-
-fn task_counts(job: &JobDetails, failure_rows: &[FailureSummary]) -> Vec<(&'static str, u64)> {
+fn task_counts(job: &JobView, failure_rows: &[FailureSummary]) -> Vec<(&'static str, u64)> {
     // The cluster counts cancelled tasks as failed ones.
     let cancelled = failure_rows.iter().filter(|row| row.end_cause == Some(EndCause::Cancelled));
     let cancelled: u64 = cancelled.map(|row| row.count).sum();
-    let active = if is_over(job) { TaskStatus::NotRun } else { TaskStatus::Waiting };
+    let active = if job.is_over() { TaskStatus::NotRun } else { TaskStatus::Waiting };
 
     let mut counts = vec![
-        (active.word(), job.counts.active),
-        ("running", job.counts.running),
-        (TaskStatus::Done.word(), job.counts.succeeded),
-        ("failed", job.counts.failed.saturating_sub(cancelled)),
+        (active.word(), job.active),
+        ("running", job.running),
+        (TaskStatus::Done.word(), job.succeeded),
+        ("failed", job.failed.saturating_sub(cancelled)),
     ];
     if cancelled > 0 {
         counts.push(("cancelled", cancelled));
@@ -350,18 +318,14 @@ fn task_counts(job: &JobDetails, failure_rows: &[FailureSummary]) -> Vec<(&'stat
 }
 
 fn render_job_for_terminal(
-    job: &JobDetails,
+    inspection: &JobInspection,
     overview: &JobOverview,
     failure_rows: &[FailureSummary],
-    active_in_run: u64,
 ) -> Vec<String> {
-    let mut pairs = vec![(
-        "job",
-        JobLabel::new(job.number, overview.name.as_ref().unwrap_or(&job.job)).to_string(),
-    )];
-    pairs.extend(
-        job.with_retries.as_ref().and_then(|summary| Some(("owner", summary.owner.clone()?))),
-    );
+    let job = &inspection.job;
+    let label = JobLabel::new(job.key(), overview.name.as_ref().unwrap_or(&job.id));
+    let mut pairs = vec![("job", label.to_string())];
+    pairs.extend(job.owner.clone().map(|owner| ("owner", owner)));
     pairs.push(("state", state_label(job)));
 
     let counts = task_counts(job, failure_rows).into_iter().filter(|(_, count)| *count > 0);
@@ -369,49 +333,52 @@ fn render_job_for_terminal(
         let counts: Vec<String> = counts.map(|(label, count)| format!("{count} {label}")).collect();
         pairs.push(("tasks", counts.join(", ")));
     }
-    pairs.extend([
-        ("id", job.job.clone()),
-        ("pool", job.pool.clone()),
-        ("priority", job.priority.to_string()),
-    ]);
-    pairs.extend(remotes_pair(job));
+    pairs.push(("id", job.id.clone()));
+    pairs.extend(placement_pairs(inspection));
     pairs.extend(overview.facts());
 
     let mut lines: Vec<String> = align_pairs(&pairs).iter().map(|line| one_line(line)).collect();
-    if active_in_run > 0 && !is_over(job) {
-        lines.extend(render_waiting_tasks(job, active_in_run));
+    if active_in_current_run(job) > 0 && !job.is_over() {
+        lines.extend(render_waiting_tasks(inspection));
     }
     lines
 }
 
-fn render_job_counts(job: &JobDetails, failure_rows: &[FailureSummary]) -> Vec<String> {
-    let mut pairs = vec![
-        ("job", one_line(&job.job)),
-        ("state", state_label(job)),
-        ("pool", one_line(&job.pool)),
-        ("priority", job.priority.to_string()),
-    ];
-    pairs.extend(remotes_pair(job));
+fn render_job_counts(inspection: &JobInspection, failure_rows: &[FailureSummary]) -> Vec<String> {
+    let job = &inspection.job;
+    let mut pairs = vec![("job", one_line(&job.id)), ("state", state_label(job))];
+    pairs.extend(placement_pairs(inspection));
     let counts = task_counts(job, failure_rows).into_iter();
     pairs.extend(counts.map(|(label, count)| (label, count.to_string())));
     align_pairs(&pairs)
 }
 
-fn remotes_pair(job: &JobDetails) -> Option<(&'static str, String)> {
-    job.remotes.as_ref().map(|remotes| ("remote", remotes.to_string()))
+/// The pool, priority and remotes of the job's first run.
+fn placement_pairs(inspection: &JobInspection) -> Vec<(&'static str, String)> {
+    let mut pairs = Vec::new();
+    if let Some(run) = inspection.job.first_run() {
+        pairs.extend([("pool", one_line(&run.pool)), ("priority", run.priority.to_string())]);
+    }
+    pairs.extend(inspection.remotes.as_ref().map(|remotes| ("remote", remotes.to_string())));
+    pairs
 }
 
-fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
+fn active_in_current_run(job: &JobView) -> u64 {
+    job.current_run().map_or(0, |run| run.counts.active)
+}
+
+fn render_waiting_tasks(inspection: &JobInspection) -> Vec<String> {
     let none_waiting = "no tasks are waiting";
     let mut lines = vec![String::new()];
-    if is_over(job) {
+    if inspection.job.is_over() {
         lines.push(none_waiting.to_owned());
         return lines;
     }
 
-    let assigned =
-        active_in_run.saturating_sub(job.waiting.iter().map(|waiting| waiting.tasks).sum());
-    let rows = job.waiting.iter().map(|group| {
+    let groups = &inspection.current_waits().groups;
+    let waiting = groups.iter().map(|group| group.tasks).sum();
+    let assigned = active_in_current_run(&inspection.job).saturating_sub(waiting);
+    let rows = groups.iter().map(|group| {
         vec![group.tasks.to_string(), one_line(&group.example), plain_sentence(&group.because)]
     });
     let if_empty = if assigned > 0 { "no other tasks are waiting" } else { none_waiting };
@@ -422,7 +389,9 @@ fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
     lines
 }
 
-fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
+fn render_job_notes(inspection: &JobInspection, usage: Option<JobUse>) -> Vec<String> {
+    let job = &inspection.job;
+    let waits = inspection.current_waits();
     let mut lines = Vec::new();
     if usage.as_ref().is_some_and(|usage| usage.sees_no_gpu) {
         lines.push(SEES_NO_GPU_NOTE.to_owned());
@@ -433,20 +402,21 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
     let warnings = usage.iter().flat_map(|it| &it.idle);
     lines.extend(warnings.map(|warning| one_line(warning)));
     lines.extend(usage.filter(|usage| usage.measured > 0).map(|usage| usage.to_string()));
-    lines.extend(job.turn.clone());
-    if let Some(stored) = job.results.as_ref().and_then(|report| report.last_round) {
+    lines.extend(waits.turn.clone());
+    if let Some(stored) = inspection.results.as_ref().and_then(|report| report.last_round) {
         let age = lote_types::format::age(lote_shared::clock::wall().since_ms(stored));
         lines.push(format!("--sync last saved the changed files {age} ago"));
     }
     lines.extend(
-        job.results
+        inspection
+            .results
             .iter()
-            .flat_map(|report| report.sentences(&job.job))
+            .flat_map(|report| report.sentences(&job.id))
             .map(|line| one_line(&line)),
     );
 
-    let verdict = if is_over(job) { "never ran" } else { "can never start" };
-    for waiting in &job.waiting {
+    let verdict = if job.is_over() { "never ran" } else { "can never start" };
+    for waiting in &waits.groups {
         if let Some(reason) = &waiting.for_ever {
             lines.push(one_line(&format!("{} {verdict}: {reason}", waiting.example)));
         }
@@ -454,22 +424,28 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
     lines
 }
 
-fn render_task(task: TaskDetails, command: &BatchTask, machines: &[MachineUse]) -> String {
+/// The task's command, unless the caller may not read it.
+fn shown_command(task: &TaskView) -> Option<&str> {
+    (!task.is_restricted).then_some(task.command.as_str())
+}
+
+fn render_task(task: &TaskInspection, machines: &[MachineUse]) -> String {
+    let view = &task.task;
     let mut lines = align_pairs(&[
-        ("task", one_line(&task.task)),
-        ("job", one_line(&labels::label(&task.job))),
+        ("task", one_line(&view.id)),
+        ("job", one_line(&labels::label(&view.run))),
         ("pool", one_line(&task.pool)),
-        ("state", one_line(task.standing.map_or(task.state.as_str(), |status| status.word()))),
-        ("since", one_line(&task.state_changed)),
+        ("state", view.status.word().to_owned()),
+        ("since", Timestamp(task.state_changed).to_string()),
         ("slots", task.required_slots.to_string()),
     ]);
 
     let waits_because = task.waits_because.as_deref().map(plain_sentence);
-    let failure = task.failure.as_deref().map(plain_sentence);
-    let is_waiting = task.standing != Some(TaskStatus::NotRun);
+    let failure = view.failure.as_ref().map(|failure| plain_sentence(&failure.to_string()));
+    let is_waiting = view.status != TaskStatus::NotRun;
     let optional = [
-        ("name", command.display_name.as_deref()),
-        ("command", command.command_line.as_deref()),
+        ("name", view.name.as_deref()),
+        ("command", shown_command(view)),
         ("storing", task.is_storing.then_some("the command has ended, and its slots are free")),
         (
             if is_waiting { "reason for waiting" } else { "reason for not running" },
@@ -505,14 +481,14 @@ fn render_task(task: TaskDetails, command: &BatchTask, machines: &[MachineUse]) 
 
     lines.push(String::new());
     let more = (task.attempts_given as usize).saturating_sub(task.attempts.len());
-    let attempts = task.attempts.into_iter().map(|attempt| {
+    let attempts = task.attempts.iter().map(|attempt| {
         vec![
             attempt.attempt.to_string(),
             plain_sentence(&attempt.node),
-            or_dash(attempt.started),
-            or_dash(attempt.ended),
+            or_dash(attempt.started.as_ref()),
+            or_dash(attempt.ended.as_ref()),
             or_dash(attempt.exit_code),
-            or_dash(attempt.peak_memory),
+            or_dash(attempt.peak_memory.as_ref()),
             one_line(&attempt.outcome),
         ]
     });
@@ -670,14 +646,11 @@ mod tests {
             "outcome": "ended by itself, retried",
         });
         let found = json!({
-            "task": "t",
-            "job": "j",
+            "task": { "task": "t", "run": "j", "state": "active", "command": "fit" },
             "pool": "p",
-            "state": "active",
-            "stateChanged": "c",
+            "stateChanged": 1_000,
             "requiredSlots": 4,
             "waitsBecause": "needs 4 slots, largest free node has 2",
-            "failure": null,
             "attempts": [attempt],
             "attemptsGiven": 3,
         });
@@ -685,18 +658,15 @@ mod tests {
             task   t
             job    j
             pool   p
-            state  active
-            since  c
+            state  waiting
+            since  1970-01-01T00:00:01Z
             slots  4
+            command: fit
             reason for waiting: needs 4 slots, largest free node has 2
 
             ATTEMPT  NODE   STARTED  ENDED  EXIT CODE  MEMORY   OUTCOME
             2        tvm-1  s        e      3          199 MiB  ended by itself, retried
             2 more attempts are not shown, because they never started or are too old"]]
-        .assert_eq(&render_task(
-            TaskDetails::deserialize(&found).unwrap(),
-            &BatchTask::default(),
-            &[],
-        ));
+        .assert_eq(&render_task(&TaskInspection::deserialize(&found).unwrap(), &[]));
     }
 }

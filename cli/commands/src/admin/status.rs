@@ -7,7 +7,7 @@ use lote_api::cluster::status::{
     ClusterStatus, CoordinatorReport, FRESH_TICKET, HostStatusReport, MemberReport, NEW_TICKET,
     PoolReport, TICKET_PARAMETER,
 };
-use lote_api::job_status::jobs::JobSummary;
+use lote_api::job_status::job_views::JobView;
 use lote_api::routes;
 use lote_api::states::MemberState;
 use lote_client::Client;
@@ -245,7 +245,8 @@ fn print_status(client: &Client, status: &ClusterStatus) {
     }
 
     outln!("\n{}", render_pools(status));
-    let jobs = without_retries(&status.jobs);
+    let runs: Vec<JobView> = status.jobs.iter().cloned().map(JobView::from).collect();
+    let jobs = without_retries(&runs);
     outln!("\n{}", if jobs.is_empty() { "no jobs".to_owned() } else { job::list::table(&jobs) });
     for line in status.held_up.iter().chain(&status.notes) {
         say!("\n{}", one_line(line));
@@ -253,13 +254,13 @@ fn print_status(client: &Client, status: &ClusterStatus) {
 }
 
 /// Lists each job once, in the place of its newest run.
-fn without_retries(runs: &[JobSummary]) -> Vec<JobSummary> {
+fn without_retries(runs: &[JobView]) -> Vec<JobView> {
     let mut listed = BTreeSet::new();
     let mut jobs = Vec::new();
     for run in runs {
-        let number = run.label.as_ref().map_or(run.number, |label| label.number);
-        let job = runs.iter().find(|job| run.is_retry && job.number == number).unwrap_or(run);
-        if listed.insert(&job.job) {
+        let number = run.label.number;
+        let job = runs.iter().find(|job| run.is_retry && job.key() == number).unwrap_or(run);
+        if listed.insert(&job.id) {
             jobs.push(job.clone());
         }
     }

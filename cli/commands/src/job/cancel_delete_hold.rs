@@ -8,21 +8,20 @@ use lote_api::actions::{self, JobDeletion, outcomes};
 use lote_api::errors::Code;
 use lote_api::job_control::task_ranges::TaskRanges;
 use lote_api::job_status::job_views::JobStatus;
-use lote_api::job_status::jobs::{JobSummary, LISTED_JOBS_MAX};
+use lote_api::job_status::jobs::LISTED_JOBS_MAX;
 use lote_api::routes;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::jobs::latest_runs::{self, LatestRuns};
-use lote_client::jobs::{labels, reference, start_conditions};
+use lote_client::jobs::{labels, reference, start_conditions, views};
 use lote_client::reporting::api_error;
 use lote_client::reporting::error_report::CodedMessage;
-use lote_client::{Client, azure_routes, encode_segment, has_any_code, known_code};
+use lote_client::{Client, azure_routes, has_any_code, known_code};
 use lote_files::snapshot::cancelled_files;
 use lote_jobs::follow::stored_files;
 use lote_terminal::output::{self, OutputFormat};
 use lote_terminal::{note, outln};
 use lote_types::model::TaskId;
 use lote_types::spec::{DependencyTarget, StartChange};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::process::ExitCode;
 
 /// A job in one of these states can be cancelled.
@@ -124,7 +123,7 @@ impl JobAction {
 }
 
 async fn delete_job(client: &Client, job: &str) -> anyhow::Result<()> {
-    let retries = latest_runs::fetch(client, job).await?.retries;
+    let retries = views::job(client, job).await?.retry_ids();
     let is_stored_job =
         !retries.is_empty() && stored_files::fetch(client, job).await?.is_stored_job;
 
@@ -140,7 +139,7 @@ async fn delete_job(client: &Client, job: &str) -> anyhow::Result<()> {
 }
 
 async fn delete_run(client: &Client, run: &str) -> anyhow::Result<()> {
-    let details = lote_client::jobs::details(client, run).await.ok();
+    let details = views::inspect_job(client, run).await.ok();
     client.call(azure_routes::DELETE_RUN.at([run])).await?;
 
     let needed_by = details.as_ref().map_or(&[][..], |details| &details.needed_by);
@@ -152,10 +151,8 @@ async fn delete_run(client: &Client, run: &str) -> anyhow::Result<()> {
         note!("{text}");
     }
 
-    if let Some(JobSummary { results_wait: true, number, .. }) =
-        details.and_then(|details| details.with_retries)
-    {
-        note!("{}", outcomes::results_remain(&labels::label(run), number));
+    if let Some(job) = details.map(|details| details.job).filter(|job| job.results_wait) {
+        note!("{}", outcomes::results_remain(&labels::label(run), job.key()));
     }
     Ok(())
 }
@@ -171,7 +168,7 @@ pub async fn cancel(arguments: &JobCancelArguments) -> anyhow::Result<ExitCode> 
             LISTED_JOBS_MAX,
         )
         .await?;
-        let names: Vec<String> = open.into_iter().map(|job| job.job).collect();
+        let names: Vec<String> = open.into_iter().map(|job| job.id).collect();
         if names.is_empty() && output == OutputFormat::Text {
             outln!("there are no jobs to cancel");
         }
@@ -306,21 +303,15 @@ async fn is_task(client: &Client, job: &str, argument: &str) -> anyhow::Result<b
         return Ok(true);
     }
 
-    let exists = |result: anyhow::Result<Value>| match result {
+    let exists = |result: anyhow::Result<()>| match result {
         Err(error) if has_any_code(&error, &[Code::TaskNotFound, Code::JobNotFound]) => Ok(false),
-        exists => exists.map(|_| true),
+        exists => exists.map(|()| true),
     };
 
-    let run = latest_runs::find_latest_run(client, job, argument).await?;
-    if exists(
-        client
-            .get(&format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(argument)))
-            .await,
-    )? {
+    if exists(client.call(routes::TASK_VIEW.at([job, argument])).await.map(drop))? {
         return Ok(true);
     }
-
-    if exists(client.get(&format!("/jobs/{}", encode_segment(argument))).await)? {
+    if exists(client.call(routes::JOB_VIEW.at([argument])).await.map(drop))? {
         return Ok(false);
     }
 
@@ -344,18 +335,15 @@ fn is_only_ranges(argument: &str) -> bool {
 
 /// Cancels the task with this id, or else these ranges. Returns the number of open tasks among
 /// them.
-async fn cancel_task_or_ranges(
-    client: &Client,
-    latest: &LatestRuns,
-    job: &str,
-    argument: &str,
-) -> anyhow::Result<u64> {
-    let Some(ranges) = as_ranges(argument) else {
-        return Ok(actions::cancel_task(client, latest.run(argument), argument).await?.into());
+async fn cancel_task_or_ranges(client: &Client, job: &str, argument: &str) -> anyhow::Result<u64> {
+    let cancel_by_id = async || {
+        let run = views::latest_run(client, job, argument).await?;
+        actions::cancel_task(client, &run, argument).await
     };
+    let Some(ranges) = as_ranges(argument) else { return Ok(cancel_by_id().await?.into()) };
 
     if !is_only_ranges(argument) {
-        match actions::cancel_task(client, latest.run(argument), argument).await {
+        match cancel_by_id().await {
             Err(error) if known_code(&error) == Some(Code::TaskNotFound) => {}
             was_open => return Ok(was_open?.into()),
         }
@@ -369,9 +357,8 @@ async fn cancel_tasks(
     job: &str,
     tasks: &[String],
 ) -> anyhow::Result<ExitCode> {
-    let latest = &LatestRuns::fetch(client, job).await?;
     let requests = stream::iter(tasks)
-        .map(|task| async move { (task, cancel_task_or_ranges(client, latest, job, task).await) });
+        .map(|task| async move { (task, cancel_task_or_ranges(client, job, task).await) });
 
     let mut results = requests.buffered(CONCURRENT_REQUESTS_MAX);
     let mut ended = Vec::new();

@@ -8,10 +8,10 @@ use anyhow::bail;
 use lote_api::errors::Code;
 use lote_api::routes;
 use lote_api::task_details::task_history::TaskAttempt;
-use lote_client::batch_types::{self, BatchTask, ResourceId};
+use lote_api::task_details::task_views::{TaskPart, TaskQuery, TaskView};
 use lote_client::common_options::stdout_is_terminal;
-use lote_client::jobs::{latest_runs, reference};
-use lote_client::{Client, azure_routes, encode_segment, has_any_code, has_code};
+use lote_client::jobs::{reference, views};
+use lote_client::{Client, azure_routes, has_any_code, has_code};
 use lote_jobs::follow::task::{FollowedFile, ensure_can_run, stream_output};
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
@@ -79,11 +79,11 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
     };
     let job = &arguments.job;
     let is_whole_job = arguments.all || arguments.failed || arguments.tag;
-    let runs = match &arguments.task {
-        None if !is_whole_job => latest_runs::fetch(&client, job).await?,
+    let counts = match &arguments.task {
+        None if !is_whole_job => views::job(&client, job).await?.counts(),
         _ => Default::default(),
     };
-    let count = runs.active + runs.running + runs.succeeded + runs.failed;
+    let count = counts.total();
 
     // A file or a program would take the output of one task for that of the job.
     if is_whole_job || (count > 1 && !stdout_is_terminal()) {
@@ -94,7 +94,7 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
         Some(task) => task.clone(),
         None => default_task(&client, job).await?,
     };
-    let run = latest_runs::find_latest_run(&client, job, task).await?;
+    let run = views::latest_run(&client, job, task).await?;
 
     // The note follows the log, where the reader looks first, unless the log has no end yet.
     let is_latest_log = arguments.attempt.is_none() && arguments.file.is_none();
@@ -115,10 +115,10 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
 
     if count > 1 {
         note!("the job has {count} tasks; `lote job cat {job} --all` prints the output of each");
-        if runs.failed > 0 {
+        if counts.failed > 0 {
             note!(
                 "`lote logs {job} --failed` prints the output of the failed tasks ({} of {count})",
-                runs.failed
+                counts.failed
             );
         }
     }
@@ -128,14 +128,14 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
 
 /// The job's only task, whatever a program has called it, and otherwise the task `1`.
 async fn default_task(client: &Client, job: &str) -> anyhow::Result<String> {
-    let path = format!("/jobs/{}/tasks?$select=id&maxresults=2", encode_segment(job));
-    let tasks: Vec<ResourceId> = client.fetch_list(&path, 2).await?;
+    let query = TaskQuery { limit: Some(2), ..TaskQuery::all(TaskPart::State) };
+    let tasks = views::tasks(client, job, query).await?;
     Ok(if let [only] = &tasks[..] { only.id.clone() } else { "1".to_owned() })
 }
 
 /// The warm task that ran this task's Python call, and so has its output. Tells the user about it.
 async fn find_warm_task(client: &Client, run: &str, task: &str) -> Option<String> {
-    let warm_task = client.ask(routes::INSPECT_TASK.at([run, task])).await.ok()?.ran_in?;
+    let warm_task = client.ask(views::task_in_run(run, task)).await.ok()?.ran_in?;
     note!("the call of task {task} ran in task {warm_task}, which has the output of all its calls");
     Some(warm_task)
 }
@@ -164,8 +164,8 @@ struct TaskOutputSource<'a> {
 }
 
 impl TaskOutputSource<'_> {
-    fn task_path(&self) -> String {
-        format!("/jobs/{}/tasks/{}", encode_segment(self.run), encode_segment(self.task))
+    async fn fetch_task(&self, client: &Client) -> anyhow::Result<TaskView> {
+        client.ask(views::task_in_run(self.run, self.task)).await
     }
 
     fn file(&self, name: &str) -> routes::FileRequest {
@@ -266,7 +266,7 @@ impl TaskOutputSource<'_> {
 
             let (completed_task, read_error) = stream_output(client, run, task, &mut files).await?;
             if arguments.file.is_none() {
-                report_redirection(task, &batch_types::read(&completed_task)?);
+                report_redirection(task, &completed_task);
             }
             return read_error.map_or(Ok(()), |error| {
                 Err(error.context("could not read the output of the completed task"))
@@ -275,14 +275,11 @@ impl TaskOutputSource<'_> {
 
         let written = self.copy(client, out).await;
         if matches!(written, Ok(0)) && arguments.file.is_none() {
-            report_redirection(task, &client.fetch(&self.task_path()).await?);
+            report_redirection(task, &self.fetch_task(client).await?);
         }
 
         if written.as_ref().is_err_and(|error| has_code(error, Code::TaskFilesUnavailable))
-            && client
-                .fetch::<BatchTask>(&self.task_path())
-                .await
-                .is_ok_and(|task| task.execution_info.start_time.is_none())
+            && self.fetch_task(client).await.is_ok_and(|task| task.command_start().is_none())
         {
             ensure_can_run(client, run, task).await?;
             bail!(
@@ -297,8 +294,8 @@ impl TaskOutputSource<'_> {
                  --keep-output TIME` keeps output for that time)",
             )),
             Err(error) if has_code(&error, Code::FileNotFound) && arguments.file.is_none() => {
-                let execution = client.fetch::<BatchTask>(&self.task_path()).await?.execution_info;
-                if let (Some(reason), None) = (execution.failure_message(), execution.exit_code) {
+                let view = self.fetch_task(client).await?;
+                if let (Some(reason), None) = (view.failure_message(), view.exit_code) {
                     note!("task {task} failed before its command ran: {}", one_line(reason));
                 }
                 Err(error)
@@ -322,7 +319,7 @@ impl<W: Write> Write for SharedWriter<'_, W> {
 }
 
 /// Tells the user the files to which a task's output is redirected.
-fn report_redirection(id: &str, task: &BatchTask) {
+fn report_redirection(id: &str, task: &TaskView) {
     if let Some(destination) = &task.output_to {
         note!("task {id}: {}", destination.describe());
     }

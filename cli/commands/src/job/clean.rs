@@ -7,8 +7,8 @@ use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
 use lote_api::job_control::job_cleanup::{CleanRequest, CleanResponse, JOBS_MAX, SpareReason};
 use lote_api::job_status::job_names::name_contains;
-use lote_api::job_status::job_views::JobStatus;
-use lote_api::job_status::jobs::{JobSummary, LISTED_JOBS_MAX};
+use lote_api::job_status::job_views::{JobStatus, JobView};
+use lote_api::job_status::jobs::LISTED_JOBS_MAX;
 use lote_api::routes;
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
@@ -85,13 +85,13 @@ pub(super) async fn main(arguments: &CleanArguments) -> anyhow::Result<()> {
     let filter = arguments.filter();
 
     let (matching, more) = fetch_matching(&client, &filter).await?;
-    let numbers: Vec<u32> = matching.iter().map(|job| job.number).collect();
+    let numbers: Vec<u32> = matching.iter().map(JobView::key).collect();
     let plan = clean(&client, &numbers, true).await?;
     let mut chosen: BTreeSet<u32> = plan.deleted.iter().copied().collect();
 
     if !chosen.is_empty() {
-        let listed: Vec<JobSummary> =
-            matching.iter().filter(|job| chosen.contains(&job.number)).cloned().collect();
+        let listed: Vec<JobView> =
+            matching.iter().filter(|job| chosen.contains(&job.key())).cloned().collect();
         match output {
             OutputFormat::Text => outln!("{}", list::render(&listed)),
             OutputFormat::Json => errln!("{}", list::render(&listed)),
@@ -103,7 +103,7 @@ pub(super) async fn main(arguments: &CleanArguments) -> anyhow::Result<()> {
         confirm(chosen.len())?;
         // A job may have been retried while the question was open.
         let (current, _) = fetch_matching(&client, &filter).await?;
-        chosen = current.iter().map(|job| job.number).filter(|job| chosen.contains(job)).collect();
+        chosen = current.iter().map(JobView::key).filter(|job| chosen.contains(job)).collect();
     }
 
     let mut outcome = clean(&client, &Vec::from_iter(chosen), false).await?;
@@ -124,13 +124,13 @@ pub(super) async fn main(arguments: &CleanArguments) -> anyhow::Result<()> {
 async fn fetch_matching(
     client: &Client,
     filter: &JobListFilter,
-) -> anyhow::Result<(Vec<JobSummary>, u64)> {
+) -> anyhow::Result<(Vec<JobView>, u64)> {
     let (mut jobs, more) = fetch_newest(client, filter, LISTED_JOBS_MAX).await?;
 
     // The list's own filter also matches the random digits of an id.
-    let has_name = |job: &JobSummary, text: &str| {
+    let has_name = |job: &JobView, text: &str| {
         let name = job.overview.as_deref().and_then(|overview| terminal_table::name(job, overview));
-        name_contains(&job.job, name.map(String::as_str), text)
+        name_contains(&job.id, name.map(String::as_str), text)
     };
     jobs.retain(|job| !job.is_retry && filter.name.as_ref().is_none_or(|text| has_name(job, text)));
     Ok((jobs, more))
@@ -178,8 +178,8 @@ fn report_spared(response: &CleanResponse) {
 }
 
 /// The result for programs, which know jobs by their ids.
-fn outcome_json(outcome: &CleanResponse, jobs: &[JobSummary]) -> Value {
-    let ids: BTreeMap<u32, &str> = jobs.iter().map(|job| (job.number, job.job.as_str())).collect();
+fn outcome_json(outcome: &CleanResponse, jobs: &[JobView]) -> Value {
+    let ids: BTreeMap<u32, &str> = jobs.iter().map(|job| (job.key(), job.id.as_str())).collect();
     let deleted: Vec<_> = outcome.deleted.iter().filter_map(|number| ids.get(number)).collect();
     let spared = outcome
         .spared

@@ -3,12 +3,12 @@
 use crate::times::{self, Since};
 use anyhow::Context;
 use clap::builder::NonEmptyStringValueParser;
-use lote_api::job_status::job_views::JobStatus;
-use lote_api::job_status::jobs::{JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition};
-use lote_api::routes;
-use lote_client::Client;
+use lote_api::job_status::job_views::{JobStatus, JobView};
+use lote_api::job_status::jobs::{LISTED_JOBS_MAX, NewestJobs, QueuePosition};
 use lote_client::batch_types::{ResourceId, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_is_terminal};
+use lote_client::jobs::views;
+use lote_client::{Client, azure_routes};
 use lote_jobs::follow::progress::batch_counts;
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{note, outln};
@@ -166,7 +166,7 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
 }
 
 /// Formats the terminal's table if the jobs have overviews, and otherwise the table for pipes.
-pub(super) fn render(jobs: &[JobSummary]) -> String {
+pub(super) fn render(jobs: &[JobView]) -> String {
     if jobs.is_empty() {
         "no jobs".to_owned()
     } else if jobs.iter().any(|job| job.overview.is_some()) {
@@ -176,45 +176,37 @@ pub(super) fn render(jobs: &[JobSummary]) -> String {
     }
 }
 
-/// The status of the newest jobs, in the format of `/lote/inspect/jobs`, and the number of jobs
-/// left out.
+/// The newest jobs, and the number of jobs left out.
 pub async fn fetch_newest(
     client: &Client,
     filter: &JobListFilter,
     limit: usize,
-) -> anyhow::Result<(Vec<JobSummary>, u64)> {
-    let request =
-        routes::NEWEST_JOBS.request().query("most", &limit).query_text(&filter.query_string());
-    let NewestJobs { jobs, more } = client.ask(request).await.context("could not list jobs")?;
+) -> anyhow::Result<(Vec<JobView>, u64)> {
+    let listed = views::newest_jobs(client, &filter.query_string(), limit).await;
+    let NewestJobs { jobs, more } = listed.context("could not list jobs")?;
     Ok((jobs, more))
 }
 
 /// The jobs in the format and order of the Batch API, with their task counts added.
 async fn fetch_batch_jobs(
     client: &Client,
-    shown: &[JobSummary],
+    shown: &[JobView],
     is_partial: bool,
 ) -> anyhow::Result<Vec<WithJson<ResourceId>>> {
-    let mut jobs: Vec<WithJson<ResourceId>> =
-        client.fetch_list("/jobs", usize::MAX).await.context("could not list jobs")?;
-    let shown: BTreeMap<&str, &JobSummary> =
-        shown.iter().map(|job| (job.job.as_str(), job)).collect();
+    let mut jobs =
+        client.ask_list_with_json(azure_routes::LIST_RUNS).await.context("could not list jobs")?;
+    let shown: BTreeMap<&str, &JobView> = shown.iter().map(|job| (job.id.as_str(), job)).collect();
     jobs.retain(|job| !is_partial || shown.contains_key(job.id.as_str()));
 
     for job in &mut jobs {
-        let Some(JobSummary { counts: Some(counts), number, owner, queue, results_wait, .. }) =
-            shown.get(job.id.as_str()).copied()
-        else {
-            continue;
-        };
-
+        let Some(view) = shown.get(job.id.as_str()) else { continue };
         let additions = json!({
-            "owner": owner,
-            "place": queue.map(|queue| queue.place),
-            "startsInMs": queue.and_then(|queue| queue.in_ms),
-            "number": (*number > 0).then_some(number),
-            "resultsWait": results_wait.then_some(true),
-            "taskCounts": batch_counts(*counts),
+            "owner": view.owner,
+            "place": view.queue.map(|queue| queue.place),
+            "startsInMs": view.queue.and_then(|queue| queue.in_ms),
+            "number": view.number,
+            "resultsWait": view.results_wait.then_some(true),
+            "taskCounts": batch_counts(view.counts()),
         });
         add_members(&mut job.json, additions);
     }
@@ -224,7 +216,7 @@ async fn fetch_batch_jobs(
 
 /// Formats the table for pipes and `lote status`. The columns `OWNER` and `QUEUE` appear only if
 /// some job has a value for them.
-pub fn table(jobs: &[JobSummary]) -> String {
+pub fn table(jobs: &[JobView]) -> String {
     let mut columns = COLUMNS.to_vec();
     let mut rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
     let positions: Vec<_> = jobs.iter().map(|job| job.queue.map(format_queue_position)).collect();
@@ -254,7 +246,7 @@ pub(super) fn format_queue_position(QueuePosition { place, in_ms }: QueuePositio
     }
 }
 
-pub(super) fn state_label(job: &JobSummary) -> String {
+pub(super) fn state_label(job: &JobView) -> String {
     let awaited_label = job.waits_for_label.as_ref().filter(|_| stdout_is_terminal());
     match awaited_label.or(job.waits_for.as_ref()) {
         Some(other) => format!("waiting for {}", one_line(other)),
@@ -263,58 +255,53 @@ pub(super) fn state_label(job: &JobSummary) -> String {
 }
 
 /// A job as a row of [`COLUMNS`].
-fn row(job: &JobSummary) -> Vec<String> {
+fn row(job: &JobView) -> Vec<String> {
     // An ended job has no waiting tasks, although some of its tasks may never have run.
-    let waiting =
-        job.counts.map(|counts| counts.active).filter(|active| job.ended.is_none() || *active == 0);
-    let created = job.created.as_deref();
-    let label = job.label.as_ref().filter(|_| stdout_is_terminal());
+    let waiting = Some(job.active).filter(|active| job.ended.is_none() || *active == 0);
+    let label = if stdout_is_terminal() { job.label.to_string() } else { job.id.clone() };
     vec![
-        one_line(&label.map_or_else(|| job.job.clone(), ToString::to_string)),
+        one_line(&label),
         state_label(job),
         one_line(&job.pool),
         or_dash(waiting),
-        or_dash(job.counts.map(|counts| counts.running)),
-        or_dash(job.counts.map(|counts| counts.succeeded)),
-        or_dash(job.counts.map(|counts| counts.failed)),
-        times::age(created),
-        or_dash(job.ended.as_ref().map(|ended| times::took(created, Some(ended)))),
+        job.running.to_string(),
+        job.succeeded.to_string(),
+        job.failed.to_string(),
+        times::age(job.created),
+        or_dash(job.ended.map(|ended| times::elapsed(job.created, Some(ended)))),
     ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_api::job_status::jobs::ReportedTaskCounts;
     use serde::Deserialize;
     use serde_json::Value;
 
     #[test]
     fn a_job_says_how_it_stands() {
         let job = |standing: &str| {
-            let job = json!({ "job": "j", "standing": standing, "pool": "p", "active": 5 });
-            JobSummary::deserialize(job).unwrap()
+            let job = json!({ "id": "j", "standing": standing, "pool": "p", "active": 5 });
+            JobView::deserialize(job).unwrap()
         };
-        let follower = JobSummary { waits_for: Some("align".to_owned()), ..job("waiting") };
+        let follower = JobView { waits_for: Some("align".to_owned()), ..job("waiting") };
         assert_eq!(row(&follower)[1], "waiting for align");
         assert_eq!(row(&job("held"))[1], "held");
 
-        let counts = Some(ReportedTaskCounts { active: 5, running: 0, succeeded: 2, failed: 0 });
-        let ended = Some("2026-12-22T18:46:35Z".to_owned());
-        let cancelled = JobSummary { counts, ended, ..job("cancelled") };
+        let cancelled = JobView { succeeded: 2, ended: Some(1_000), ..job("cancelled") };
         assert_eq!(row(&cancelled)[1..7], ["cancelled", "p", "-", "0", "2", "0"]);
     }
 
     #[test]
     fn owners_and_turns_are_shown_where_there_are_some() {
         let job = |more: Value| {
-            let mut job = json!({ "job": "j", "standing": "waiting", "pool": "p", "active": 1 });
+            let mut job = json!({ "id": "j", "standing": "waiting", "pool": "p", "active": 1 });
             job.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-            JobSummary::deserialize(job).unwrap()
+            JobView::deserialize(job).unwrap()
         };
         assert!(!table(&[job(json!({}))]).contains("OWNER"));
         let shared = table(&[
-            job(json!({ "owner": "anna", "place": 3, "startsInMs": 240_000 })),
+            job(json!({ "owner": "anna", "queue": { "place": 3, "startsInMs": 240_000 } })),
             job(json!({})),
         ]);
         let heading = shared.lines().next().unwrap();

@@ -7,13 +7,12 @@ use anyhow::{bail, ensure};
 use lote_api::actions::outcomes;
 use lote_api::job_control::retry::{RetryRequest, RetryResponse, RetrySelection};
 use lote_api::routes;
+use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::retry::{plan, run};
-use lote_client::jobs::{labels, python_calls, reference};
+use lote_client::jobs::{labels, python_calls, reference, views};
 use lote_client::reporting::hints;
-use lote_client::{Client, encode_segment};
 use lote_files::local_inputs::changes::refuse_changed_inputs;
-use lote_files::sent_files;
 use lote_files::sent_files::origin_record::{CollectRecord, FileChanges, renew_dependent_files};
 use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
 use lote_jobs::submit::lists::table_rows;
@@ -273,9 +272,9 @@ async fn retry_with_changed_files(
     plan: &RetryResponse,
 ) -> anyhow::Result<RetryResponse> {
     let name = request.part.clone().unwrap_or_else(|| request.job.clone());
-    let original = client.get(&format!("/jobs/{}", encode_segment(&name))).await?;
+    let original = views::job(client, &name).await?;
     let programs = ProgramRecord::load(client, &name).await?;
-    let mut changes = match sent_files::job_container(&original) {
+    let mut changes = match original.first_run().and_then(|run| run.sent_files.as_deref()) {
         Some(container) => Some(FileChanges::find(client, &name, container).await?),
         None => None,
     };

@@ -1,16 +1,16 @@
 //! `lote job set`: changes a job that has been submitted.
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use lote_api::actions;
 use lote_api::job_control::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
-use lote_api::job_control::retry::JobRuns;
 use lote_api::job_control::submission::Submission;
+use lote_api::job_status::job_views::RunView;
 use lote_api::routes;
-use lote_client::batch_types::{self, BatchJob, BatchTask, NameValue, add_members};
+use lote_client::Client;
+use lote_client::batch_types::add_members;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::jobs::{change_resources, first_task, labels, latest_runs, reference};
+use lote_client::jobs::{change_resources, labels, reference, views};
 use lote_client::reporting::applied_changes::AppliedChanges;
-use lote_client::{Client, encode_segment};
 use lote_shared::clock;
 use lote_terminal::{note, output};
 use lote_types::format;
@@ -142,7 +142,7 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
 
     let client = client(&arguments.common)?;
     let job = reference::resolve_exact(&client, &arguments.job).await?;
-    let runs = latest_runs::fetch(&client, &job).await?;
+    let runs = views::job(&client, &job).await?.runs;
 
     let mut notes = Vec::new();
     if arguments.share == Some(true) {
@@ -151,7 +151,7 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
 
     let mut constraints = BTreeMap::new();
     if let Some(deadline) = arguments.deadline {
-        notes.extend(plan_deadline(&client, &job, &runs, deadline, &mut constraints).await?);
+        notes.extend(plan_deadline(&runs, deadline, &mut constraints)?);
     }
 
     // The cluster is most likely to refuse the needs, so they come first. The deadline can stop the
@@ -169,13 +169,13 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
         let request = routes::SET_MAY_IDLE.at([&job]).body(&may_idle)?;
         applied.record("--may-idle", client.call(request).await)?;
     }
-    for run in runs.ids(&job) {
+    for run in &runs {
         let mut patch = arguments.patch();
-        add_members(&mut patch, json!({ "constraints": constraints.get(run) }));
+        add_members(&mut patch, json!({ "constraints": constraints.get(&run.id) }));
         if !patch.is_null() {
             let for_ended = arguments.patch_for_ended();
-            let patched = actions::patch_run(&client, run, &runs, &patch, &for_ended).await;
-            applied.record(&format!("the settings of the run `{run}`"), patched)?;
+            let patched = actions::patch_run(&client, run, &patch, &for_ended).await;
+            applied.record(&format!("the settings of the run `{}`", run.id), patched)?;
         }
     }
 
@@ -199,16 +199,18 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
 async fn warning_about_variables(
     client: &Client,
     job: &str,
-    runs: &JobRuns,
+    runs: &[RunView],
 ) -> anyhow::Result<Option<String>> {
     let mut names = BTreeSet::new();
-    for run in runs.ids(job) {
+    for run in runs {
         // The variables are stored with the tasks if these run as a person, else with the job.
-        let details: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await?;
-        let task: BatchTask = batch_types::read(&first_task(client, run).await?)?;
-        let variables = [details.common_environment_settings, task.environment_settings].concat();
-        names.extend(variables.into_iter().filter(is_private).map(|variable| variable.name));
+        names.extend(views::inspect_job(client, &run.id).await?.variables);
+        if let Some(task) = views::first_task(client, &run.id).await? {
+            let request = routes::INSPECT_TASK.at([&run.id, &task.id]).query("onlyThisRun", &true);
+            names.extend(client.ask(request).await?.variables);
+        }
     }
+    names.retain(|name| is_private(name));
 
     if names.is_empty() {
         return Ok(None);
@@ -222,27 +224,24 @@ async fn warning_about_variables(
 }
 
 /// False for the variables that Lote sets or copies for every job.
-fn is_private(NameValue { name, .. }: &NameValue) -> bool {
+fn is_private(name: &str) -> bool {
     let (unbuffered, _) = Submission::UNBUFFERED_PYTHON;
-    !["HOME", "PATH", unbuffered].contains(&name.as_str())
+    !["HOME", "PATH", unbuffered].contains(&name)
         && !name.starts_with("LOTE_")
         && !name.starts_with("SLURM_ARRAY_")
 }
 
 /// Checks the deadline, and adds the new constraints of each run that has not ended. Returns a note
 /// on when the job ends.
-async fn plan_deadline(
-    client: &Client,
-    job: &str,
-    runs: &JobRuns,
+fn plan_deadline(
+    runs: &[RunView],
     deadline: JobDeadline,
     constraints_by_run: &mut BTreeMap<String, Value>,
 ) -> anyhow::Result<Option<String>> {
     let mut note = None;
-    for run in runs.ids(job) {
-        let details: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await?;
-        let has_ended = details.state == JobState::Completed;
-        if has_ended && runs.is_earlier(run) {
+    for run in runs {
+        let has_ended = run.state == JobState::Completed;
+        if has_ended && !run.is_current {
             continue;
         }
 
@@ -251,24 +250,22 @@ async fn plan_deadline(
             && !has_ended
             && note.is_none()
         {
-            note = Some(check_deadline(&details, limit)?);
+            note = Some(check_deadline(run, limit)?);
         }
 
         // The Batch API replaces all constraints at once.
         let mut constraints = deadline.as_constraints();
-        let retries = details.constraints.max_task_retry_count;
-        add_members(&mut constraints, json!({ "maxTaskRetryCount": retries }));
-        constraints_by_run.insert(run.to_owned(), constraints);
+        add_members(&mut constraints, json!({ "maxTaskRetryCount": run.task_retries_max }));
+        constraints_by_run.insert(run.id.clone(), constraints);
     }
     Ok(note)
 }
 
 /// Refuses a deadline that would end this run at once. Otherwise returns a note on what it means.
-fn check_deadline(run: &BatchJob, limit: Seconds) -> anyhow::Result<String> {
+fn check_deadline(run: &RunView, limit: Seconds) -> anyhow::Result<String> {
     const OTHER_OPTION: &str = "to limit the run time of each task instead, use --task-time-limit";
 
-    let created = run.creation_time.as_deref().and_then(Timestamp::parse);
-    let age_ms = clock::wall().since_ms(created.context("could not read the job's creation time")?);
+    let age_ms = clock::wall().since_ms(Timestamp(run.created));
     let left_ms = limit.0.saturating_mul(1_000).saturating_sub(age_ms);
     ensure!(
         left_ms > 0,

@@ -45,10 +45,10 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
 
     let running = job.tasks.iter().filter(|task| task.state == TaskState::Running);
     let tasks: Vec<_> =
-        running.filter(|task| selected.is_empty() || selected.contains(&task.task)).collect();
+        running.filter(|task| selected.is_empty() || selected.contains(&task.id)).collect();
     for name in selected {
         ensure!(
-            tasks.iter().any(|task| task.task == *name),
+            tasks.iter().any(|task| task.id == *name),
             "task {name} of job {label} is not running"
         );
     }

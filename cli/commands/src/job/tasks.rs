@@ -2,12 +2,11 @@
 
 use crate::admin::node;
 use crate::{spreadsheet, times};
-use lote_api::task_details::task_table::{TaskRow, TaskStatus};
+use lote_api::task_details::task_views::{TaskFilter, TaskPart, TaskQuery, TaskStatus, TaskView};
 use lote_client::Client;
-use lote_client::batch_types::{BatchTask, WithJson};
 use lote_client::common_options::{ClientOptions, client, plain_failure, plain_sentence};
-use lote_client::jobs::latest_runs::{self, LatestRuns, compare_task_ids};
 use lote_client::jobs::reference;
+use lote_client::jobs::views::{self, compare_task_ids};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{Output, note, outln};
 use lote_types::model::{JobState, TaskState};
@@ -32,6 +31,18 @@ enum TaskStateFilter {
     #[value(name = "done")]
     Succeeded,
     Failed,
+}
+
+impl From<TaskStateFilter> for TaskFilter {
+    fn from(state: TaskStateFilter) -> TaskFilter {
+        match state {
+            TaskStateFilter::Active => TaskFilter::Active,
+            TaskStateFilter::Running => TaskFilter::Running,
+            TaskStateFilter::Completed => TaskFilter::Completed,
+            TaskStateFilter::Succeeded => TaskFilter::Succeeded,
+            TaskStateFilter::Failed => TaskFilter::Failed,
+        }
+    }
 }
 
 impl TaskStateFilter {
@@ -65,26 +76,24 @@ pub async fn main(arguments: &JobTasksArguments) -> anyhow::Result<()> {
         return print_csv(arguments).await;
     }
 
-    let filter = match arguments.state {
-        None => "",
-        Some(TaskStateFilter::Active) => "?$filter=state eq 'active'",
-        Some(TaskStateFilter::Running) => "?$filter=state eq 'running'",
-        Some(TaskStateFilter::Completed) => "?$filter=state eq 'completed'",
-        Some(TaskStateFilter::Succeeded) => "?$filter=executionInfo/result eq 'success'",
-        Some(TaskStateFilter::Failed) => "?$filter=executionInfo/result eq 'failure'",
+    let is_json = arguments.common.output == OutputFormat::Json;
+    let query = TaskQuery {
+        filter: arguments.state.map(TaskFilter::from),
+        limit: Some(SHOWN_MAX),
+        ..TaskQuery::all(if is_json { TaskPart::BatchJson } else { TaskPart::Spec })
     };
 
     let client = client(&arguments.common)?;
     let job = reference::resolve_lenient(&client, &arguments.job).await?;
-    let mut tasks =
-        LatestRuns::fetch(&client, &job).await?.fetch_tasks(&client, filter, SHOWN_MAX).await?;
+    let mut tasks = views::tasks_by_run(&client, &job, query).await?;
 
-    if arguments.common.output == OutputFormat::Json {
-        output::print_result(OutputFormat::Json, &json!({ "tasks": tasks }), "")?;
+    if is_json {
+        let listed: Vec<_> = tasks.iter().filter_map(|task| task.batch_json.as_ref()).collect();
+        output::print_result(OutputFormat::Json, &json!({ "tasks": listed }), "")?;
     } else {
         tasks.sort_by(|left, right| compare_task_ids(&left.id, &right.id));
         let machines = fetch_node_machines(&client, &tasks).await;
-        let has_ended = latest_runs::fetch(&client, &job).await?.state == JobState::Completed;
+        let has_ended = views::job(&client, &job).await?.state == JobState::Completed;
         let (columns, rows) = build_table(&tasks, &machines, has_ended);
         let text =
             if rows.is_empty() { "no tasks".to_owned() } else { output::table(&columns, &rows) };
@@ -107,14 +116,14 @@ async fn print_csv(arguments: &JobTasksArguments) -> anyhow::Result<()> {
 
     let client = client(&arguments.common)?;
     let job = reference::resolve_lenient(&client, &arguments.job).await?;
-    let mut rows = latest_runs::fetch_task_rows(&client, &job).await?;
+    let mut rows = views::task_table(&client, &job).await?;
     if rows.iter().any(|row| row.awaits_usage) && !rows.iter().any(|row| row.status.is_open()) {
         tokio::time::sleep(USAGE_REPORT_DELAY).await;
-        rows = latest_runs::fetch_task_rows(&client, &job).await?;
+        rows = views::task_table(&client, &job).await?;
     }
     rows.retain(|row| arguments.state.is_none_or(|filter| filter.includes(row.status)));
 
-    let cells = |row: TaskRow| {
+    let cells = |row: TaskView| {
         vec![
             row.id.clone(),
             row.input_or_id().to_owned(),
@@ -122,7 +131,7 @@ async fn print_csv(arguments: &JobTasksArguments) -> anyhow::Result<()> {
             text(row.exit_code),
             text(row.run_ms.map(|ms| format!("{}.{:03}", ms / 1_000, ms % 1_000))),
             text(row.peak_mib),
-            text(row.machine),
+            text(row.host),
             row.command,
         ]
     };
@@ -130,12 +139,9 @@ async fn print_csv(arguments: &JobTasksArguments) -> anyhow::Result<()> {
 }
 
 /// Maps the nodes of these tasks to their machines. Removed nodes are left out.
-async fn fetch_node_machines(
-    client: &Client,
-    tasks: &[WithJson<BatchTask>],
-) -> BTreeMap<String, String> {
+async fn fetch_node_machines(client: &Client, tasks: &[TaskView]) -> BTreeMap<String, String> {
     let mut pools: Vec<&str> =
-        tasks.iter().filter_map(|task| task.node_info.pool_id.as_deref()).collect();
+        tasks.iter().filter_map(|task| Some(task.node.as_ref()?.pool.as_str())).collect();
     pools.sort_unstable();
     pools.dedup();
 
@@ -149,43 +155,40 @@ async fn fetch_node_machines(
 /// Builds the task table. The columns for the reason and the name appear only if some task has a
 /// value for them.
 fn build_table(
-    tasks: &[WithJson<BatchTask>],
+    tasks: &[TaskView],
     machines: &BTreeMap<String, String>,
     job_has_ended: bool,
 ) -> (Vec<TableColumn<'static>>, Vec<Vec<String>>) {
     // The column EXIT already shows a failure by exit code.
-    let reason = |task: &BatchTask| match task.execution_info.failure_code() {
+    let reason = |task: &TaskView| match task.failure_code() {
         "FailureExitCode" => String::new(),
-        code => plain_failure(code, task.execution_info.failure_message().unwrap_or_default()),
+        code => plain_failure(code, task.failure_message().unwrap_or_default()),
     };
     let has_reasons = tasks.iter().any(|task| !reason(task).is_empty());
     // The display name of a task from a list is its input.
-    let has_names = tasks.iter().any(|task| task.display_name.is_some());
+    let has_names = tasks.iter().any(|task| task.name.is_some());
 
-    let row = |task: &WithJson<BatchTask>| {
-        let info = &task.execution_info;
-        let state = task.state.known().unwrap_or(TaskState::Active);
-        let status = TaskStatus::from_state(state, info.has_failed(), job_has_ended);
+    let row = |task: &TaskView| {
+        let has_failed = task.status == TaskStatus::Failed;
         // Only a user who may read the job sees the result of each task.
-        let status = if status == TaskStatus::Done && info.result.is_none() {
+        let status = if task.is_restricted && task.state == TaskState::Completed {
             "ended"
         } else {
-            status.word()
+            TaskStatus::from_state(task.state, has_failed, job_has_ended).word()
         };
-        let node = or_dash(task.node_info.node_id.as_ref());
-        // A requeued task still has the start time of its previous attempt.
-        let started = info.start_time.as_deref().filter(|_| task.state != TaskState::Active);
+        let node = or_dash(task.node.as_ref().map(|node| &node.id));
+        let started = task.command_start();
 
         let mut row = vec![
             one_line(&task.id),
             status.to_owned(),
-            or_dash(info.exit_code),
+            or_dash(task.exit_code),
             plain_sentence(machines.get(&node).unwrap_or(&node)),
-            times::ago(started),
-            times::took(started, info.end_time.as_deref()),
+            or_dash(started.map(|at| format!("{} ago", times::age(at)))),
+            or_dash(started.map(|at| times::elapsed(at, task.ended))),
         ];
         row.extend(has_reasons.then(|| reason(task)));
-        row.extend(has_names.then(|| or_dash(task.display_name.as_ref())));
+        row.extend(has_names.then(|| or_dash(task.name.as_ref())));
         row
     };
 
@@ -215,18 +218,17 @@ mod tests {
 
     #[test]
     fn a_task_is_a_line() {
-        let times =
-            json!({ "startTime": "2026-12-22T18:46:35Z", "endTime": "2026-12-22T18:46:35.2Z" });
-        let mut failed = json!({
-            "id": "7",
+        let failed = json!({
+            "task": "7",
             "state": "completed",
-            "executionInfo": times,
-            "nodeInfo": { "nodeId": "tvm-1" },
+            "status": "failed",
+            "started": 1_000,
+            "ended": 1_200,
+            "exitCode": 1,
+            "failure": { "code": "FailureExitCode" },
+            "node": { "id": "tvm-1" },
         });
-        failed["executionInfo"]["result"] = json!("failure");
-        failed["executionInfo"]["exitCode"] = json!(1);
-        failed["executionInfo"]["failureInfo"] = json!({ "code": "FailureExitCode" });
-        let waits = json!({ "id": "8", "state": "active" });
+        let waits = json!({ "task": "8", "state": "active" });
         let machines = BTreeMap::from([("tvm-1".to_owned(), "n1".to_owned())]);
         let tasks = [failed, waits].map(|task| serde_json::from_value(task).unwrap());
         let (columns, rows) = build_table(&tasks, &machines, false);

@@ -2,8 +2,8 @@
 
 use super::list::{JobListFilter, fetch_newest};
 use crate::times::Since;
-use lote_api::job_status::job_views::JobStatus;
-use lote_api::job_status::jobs::{JobSummary, LISTED_JOBS_MAX};
+use lote_api::job_status::job_views::{JobStatus, JobView};
+use lote_api::job_status::jobs::LISTED_JOBS_MAX;
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::connection::outage_retry::with_retries;
@@ -53,7 +53,7 @@ pub(super) async fn wait_for_own(common: &ClientOptions) -> anyhow::Result<ExitC
             break;
         }
 
-        let ids: Vec<String> = jobs.into_iter().map(|job| job.job).collect();
+        let ids: Vec<String> = jobs.into_iter().map(|job| job.id).collect();
         let outcome = wait_for_each(&client, &ids, common.output).await;
         if outcome == ExitCode::from(INTERRUPTED_EXIT_CODE) {
             return Ok(outcome);
@@ -72,27 +72,23 @@ pub(super) async fn wait_for_own(common: &ClientOptions) -> anyhow::Result<ExitC
 /// Lists the caller's unfinished jobs and those after `newest_at_start`, the oldest first.
 async fn fetch_pending(
     client: &Client,
-    newest_at_start: Option<&JobSummary>,
-) -> anyhow::Result<Vec<JobSummary>> {
+    newest_at_start: Option<&JobView>,
+) -> anyhow::Result<Vec<JobView>> {
     let unfinished = JobListFilter { mine: true, ..JobListFilter::of(&UNFINISHED) };
     let (mut jobs, _) = fetch_newest(client, &unfinished, LISTED_JOBS_MAX).await?;
     // The wait for a job includes the retries that it has so far.
     jobs.retain(|job| !job.is_retry);
 
-    let since = newest_at_start.and_then(|job| Timestamp::parse(job.created.as_deref()?));
+    let since = newest_at_start.map(|job| Timestamp(job.created));
     let recent = JobListFilter { mine: true, since: since.map(Since), ..JobListFilter::default() };
     let (recent, _) = fetch_newest(client, &recent, LISTED_JOBS_MAX).await?;
-    let is_new = |job: &JobSummary| newest_at_start.is_none_or(|last| job.number > last.number);
-    let is_skipped = |job: &JobSummary| {
-        [JobStatus::Idle, JobStatus::Deleting]
-            .iter()
-            .any(|status| job.standing == Some((*status).into()))
-    };
+    let is_new = |job: &JobView| newest_at_start.is_none_or(|last| job.number > last.number);
+    let is_skipped = |job: &JobView| [JobStatus::Idle, JobStatus::Deleting].contains(&job.status());
     jobs.extend(recent.into_iter().filter(|job| is_new(job) && !is_skipped(job)));
 
     // A task that runs this command must not wait for its own job.
     let enclosing_job = std::env::var("AZ_BATCH_JOB_ID").ok();
-    jobs.retain(|job| Some(&job.job) != enclosing_job.as_ref());
+    jobs.retain(|job| Some(&job.id) != enclosing_job.as_ref());
     jobs.sort_by_key(|job| job.number);
     Ok(jobs)
 }

@@ -3,8 +3,7 @@
 use super::list::{self, JobListFilter, fetch_newest};
 use anyhow::{Context, anyhow, ensure};
 use lote_api::capacity::partitions::PartitionHost;
-use lote_api::job_status::job_views::JobStatus;
-use lote_api::job_status::jobs::JobSummary;
+use lote_api::job_status::job_views::{JobStatus, JobView};
 use lote_api::routes;
 use lote_api::states::MemberState;
 use lote_client::Client;
@@ -31,7 +30,7 @@ const FIRST_JOBS_MAX: usize = 50;
 struct QueueView {
     machines: Vec<PartitionHost>,
     /// The newest jobs and the running ones, the newest first.
-    jobs: Vec<JobSummary>,
+    jobs: Vec<JobView>,
     /// The number of matching jobs that were not fetched.
     more: u64,
 }
@@ -138,9 +137,9 @@ fn render(view: &QueueView, failure: Option<&str>, limit: Option<usize>, height:
 }
 
 /// Chooses the running jobs and then the newest others, and sorts them by age.
-fn choose_jobs(jobs: &[JobSummary], rows: usize) -> Vec<JobSummary> {
+fn choose_jobs(jobs: &[JobView], rows: usize) -> Vec<JobView> {
     let mut chosen = jobs.to_vec();
-    chosen.sort_by_key(|job| job.standing != Some(JobStatus::Running.into()));
+    chosen.sort_by_key(|job| job.standing != JobStatus::Running);
     chosen.truncate(rows);
     chosen.sort_by_key(|job| Reverse(job.number));
     chosen
@@ -187,9 +186,9 @@ fn machine_note(machine: &PartitionHost) -> String {
 mod tests {
     use super::*;
 
-    fn job(number: u32, status: JobStatus) -> JobSummary {
-        let standing = Some(status.into());
-        JobSummary { job: format!("j{number}"), number, standing, ..JobSummary::default() }
+    fn job(number: u64, status: JobStatus) -> JobView {
+        let standing = status.into();
+        JobView { id: format!("j{number}"), number, standing, ..JobView::default() }
     }
 
     #[test]

@@ -9,10 +9,10 @@ use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::job_control::submission::NextRun;
 use lote_api::routes;
-use lote_client::batch_types::{BatchJob, BatchTask, WithJson};
-use lote_client::jobs::latest_runs::LatestRuns;
+use lote_api::task_details::task_views::{TaskPart, TaskQuery, TaskStatus};
+use lote_client::jobs::views;
 use lote_client::reporting::api_error::format_error;
-use lote_client::{Client, azure_routes, encode_segment, error_status};
+use lote_client::{Client, azure_routes, error_status};
 use lote_shared::clock;
 use lote_shared::file_pattern::{FilePattern, matches_pattern};
 use lote_terminal::note;
@@ -80,44 +80,34 @@ async fn download_matches(
         return Ok(());
     }
 
-    let details: WithJson<BatchJob> =
-        client.fetch(&format!("/jobs/{}", encode_segment(job))).await?;
-    let latest = LatestRuns::fetch(client, job).await?;
+    // The job is read last, so that it has the run of every task.
+    let tasks = views::tasks(client, job, TaskQuery::all(TaskPart::State)).await?;
+    let view = views::job(client, job).await?;
 
     let mut sent = BTreeMap::new();
-    for run in latest.runs() {
-        let details = if run == job {
-            details.json.clone()
-        } else {
-            client.get(&format!("/jobs/{}", encode_segment(run))).await?
-        };
-        let files = match sent_files::job_container(&details) {
+    for run in &view.runs {
+        let files = match &run.sent_files {
             Some(container) => {
                 sent_files::list_sent_files(client, container).await.unwrap_or_default()
             }
             None => BTreeMap::new(),
         };
-        sent.insert(run.as_str(), files);
+        sent.insert(run.id.as_str(), files);
     }
 
-    let created = || details.creation_time.as_deref().and_then(Timestamp::parse);
-    let since = since
-        .or_else(created)
-        .context("the cluster's response does not include the job's creation time")?;
+    let since = since.unwrap_or(Timestamp(view.created));
     let modified = marked_mtime(clock::wall());
     let collector_for_run =
         |(job, sent)| (job, FileCollector { client, job, patterns, sent, since, modified });
     let runs: &BTreeMap<&str, FileCollector> = &sent.into_iter().map(collector_for_run).collect();
-    let latest = &latest;
-
-    let tasks = latest.fetch_tasks(client, "?$select=id,executionInfo", usize::MAX).await?;
     let is_single_task = tasks.len() == 1;
 
     let downloads = stream::iter(&tasks).map(|task| async move {
+        let run = runs.get(task.run.as_str()).context("a retry of the job has been deleted")?;
         let task = task.id.as_str();
         let destination =
             if is_single_task { destination.to_owned() } else { destination.join(task) };
-        let downloads = runs[latest.run(task)].collect_task(task, &destination).await;
+        let downloads = run.collect_task(task, &destination).await;
         match downloads.with_context(|| format!("could not download the files of task {task}")) {
             Err(error) if is_missing(&error) => Ok(TaskDownloads {
                 missing: vec![error],
@@ -141,10 +131,9 @@ async fn download_matches(
     let noun = if count == 1 { "file" } else { "files" };
     note!("{count} {noun} downloaded to {}", destination.display());
 
-    let has_succeeded = |task: &BatchTask| task.execution_info.result.as_deref() == Some("success");
     let outcomes = tasks.iter().zip(&downloads).map(|(task, downloads)| TaskMatches {
         task: &task.id,
-        has_succeeded: has_succeeded(task),
+        has_succeeded: task.status == TaskStatus::Done,
         matched: &downloads.matched,
     });
     let outcomes: Vec<TaskMatches<'_>> = outcomes.collect();

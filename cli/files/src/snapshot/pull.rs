@@ -11,7 +11,7 @@ use lote_api::command_codes::CommandCode;
 use lote_api::errors::Code;
 use lote_api::file_storage::submitter_folder::{FolderResults, FolderTaskResult};
 use lote_api::routes::{self, ByteStream, Route};
-use lote_client::jobs::{labels, latest_runs, reference};
+use lote_client::jobs::{labels, reference, views};
 use lote_client::reporting::error_report::{CodedMessage, command_error};
 use lote_client::{Client, error_status, has_code};
 use lote_shared::clock;
@@ -81,17 +81,11 @@ pub struct EndedRuns(Vec<String>);
 impl EndedRuns {
     pub async fn fetch(client: &Client, job: &str) -> EndedRuns {
         // The resume itself reports a job that cannot be read.
-        let runs = latest_runs::fetch(client, job).await.unwrap_or_default();
-        let has_open_tasks = runs.active + runs.running > 0;
+        let Ok(view) = views::job(client, job).await else { return EndedRuns::default() };
+        let has_open_tasks = view.active + view.running > 0;
 
-        let mut ids = [vec![job.to_owned()], runs.retries].concat();
-        if runs.current.is_empty() {
-            // The job does not exist yet.
-            ids.clear();
-        } else if has_open_tasks {
-            ids.retain(|id| !id.eq_ignore_ascii_case(&runs.current));
-        }
-        EndedRuns(ids)
+        let ended = view.runs.into_iter().filter(|run| !(run.is_current && has_open_tasks));
+        EndedRuns(ended.map(|run| run.id).collect())
     }
 
     fn contains(&self, run: &str) -> bool {

@@ -2,9 +2,9 @@
 //! a disk that hangs, or storage that does not take their results.
 
 use lote_api::job_status::job_overview::SilentMachine;
-use lote_api::routes;
 use lote_api::task_details::resource_usage::WAITS_FOR_STORAGE_NOTE;
 use lote_client::Client;
+use lote_client::jobs::views;
 use std::mem::replace;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,7 +37,7 @@ impl DelayWatch {
             return Vec::new();
         }
         self.asked_at = Instant::now();
-        let Ok(overview) = client.ask(routes::JOB_OVERVIEW.at([job])).await else {
+        let Ok(overview) = views::overview(client, job).await else {
             return Vec::new();
         };
 

@@ -5,6 +5,7 @@ use futures::future::{LocalBoxFuture, join_all};
 use lote_api::command_codes::CommandCode;
 use lote_api::routes;
 use lote_api::task_details::task_waits::{REPORT_INTERVAL_MS, WaitReport};
+use lote_client::jobs::views;
 use lote_client::reporting::error_report::{CodedMessage, command_error};
 use lote_client::{Client, azure_routes};
 use lote_terminal::note;
@@ -86,6 +87,6 @@ pub async fn cancel_if_endless<T>(
 }
 
 async fn cancel_current_run(client: &Client, job: &str) -> anyhow::Result<()> {
-    let run = client.ask(routes::JOB_RUNS.at([job])).await?.current;
+    let run = views::job(client, job).await?.current_run_id().to_owned();
     client.call(azure_routes::TERMINATE_RUN.at([&run]).repeatable_if(true)).await.map(drop)
 }

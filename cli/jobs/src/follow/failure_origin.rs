@@ -2,10 +2,10 @@
 //! failed. That stage is the one to retry.
 
 use super::failures::fetch_groups_so_far;
-use lote_api::job_status::job_views::JobStatus;
-use lote_api::job_status::jobs::{FailureSummary, JobSummary};
+use lote_api::job_status::job_views::{JobStatus, JobView};
+use lote_api::job_status::jobs::FailureSummary;
 use lote_client::Client;
-use lote_client::jobs::{details, labels};
+use lote_client::jobs::{labels, views};
 use lote_types::model::FailureInfo;
 
 /// Bounds the requests that are made for one message.
@@ -26,9 +26,9 @@ pub async fn find(client: &Client, job: &str) -> Option<String> {
 
 /// The job whose failure caused `job`, or all of its failed tasks, to be skipped.
 async fn failed_predecessor(client: &Client, job: &str) -> Option<String> {
-    let job_details = details(client, job).await.ok()?;
-    if let Some(ended) = job_details.skipped_by {
-        return ended.into_iter().find(|other| !has_succeeded(other)).map(|other| other.job);
+    let inspection = views::inspect_job(client, job).await.ok()?;
+    if let Some(ended) = inspection.skipped_by {
+        return ended.into_iter().find(|other| !has_succeeded(other)).map(|other| other.id);
     }
 
     let groups = fetch_groups_so_far(client, job).await.ok()?;
@@ -36,7 +36,7 @@ async fn failed_predecessor(client: &Client, job: &str) -> Option<String> {
         return None;
     }
 
-    for other in job_details.paired_jobs {
+    for other in inspection.paired_jobs {
         if !fetch_groups_so_far(client, &other).await.ok()?.is_empty() {
             return Some(other);
         }
@@ -51,29 +51,28 @@ pub(super) fn are_all_skipped(groups: &[FailureSummary]) -> bool {
 
 /// The jobs to blame among the ended dependencies of a skipped job. A job that has succeeded counts
 /// only if all have, as with `--after JOB:failed`.
-pub(super) fn causes(mut ended: Vec<JobSummary>) -> Vec<JobSummary> {
+pub(super) fn causes(mut ended: Vec<JobView>) -> Vec<JobView> {
     if !ended.iter().all(has_succeeded) {
         ended.retain(|other| !has_succeeded(other));
     }
     ended
 }
 
-fn has_succeeded(job: &JobSummary) -> bool {
-    job.status_name() == JobStatus::Done.word()
+fn has_succeeded(job: &JobView) -> bool {
+    job.standing == JobStatus::Done
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_api::states::Reported;
 
     fn blamed(ended: &[(&str, JobStatus)]) -> Vec<String> {
-        let summaries = ended.iter().map(|&(job, status)| JobSummary {
-            job: job.to_owned(),
-            standing: Some(Reported::Known(status)),
-            ..JobSummary::default()
+        let jobs = ended.iter().map(|&(job, status)| JobView {
+            id: job.to_owned(),
+            standing: status.into(),
+            ..JobView::default()
         });
-        causes(summaries.collect()).into_iter().map(|cause| cause.job).collect()
+        causes(jobs.collect()).into_iter().map(|cause| cause.id).collect()
     }
 
     #[test]

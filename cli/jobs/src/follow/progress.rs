@@ -10,13 +10,12 @@ use anyhow::{Context, ensure};
 use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::command_codes::CommandCode;
-use lote_api::job_control::retry::JobRuns;
-use lote_api::job_status::jobs::{FailureSummary, JobSummary, ReportedTaskCounts};
-use lote_api::states::Reported;
+use lote_api::job_status::failure_kinds::FailureKind;
+use lote_api::job_status::job_views::JobView;
+use lote_api::job_status::jobs::{FailureSummary, ReportedTaskCounts};
 use lote_api::{routes, wording};
-use lote_client::batch_types::BatchJob;
 use lote_client::common_options::print_json_value;
-use lote_client::jobs::{details, labels, python_calls, waiting_reason};
+use lote_client::jobs::{labels, python_calls, views, waiting_reason};
 use lote_client::reporting::error_report::{CodedMessage, command_error};
 use lote_client::reporting::{api_error, hints};
 use lote_client::{Client, interrupts};
@@ -242,7 +241,8 @@ impl EndedJob {
     /// Whether name conflicts explain the job's failure. A cancellation or another failure rules
     /// that out, unless the job has reached its limit of failures.
     pub fn has_failed_over_names(&self) -> bool {
-        let conflicts = self.failures.iter().filter(|row| failures::is_name_conflict(row)).count();
+        let conflicts =
+            self.failures.iter().filter(|row| row.kind() == FailureKind::NameConflict).count();
         let has_no_other_cause = conflicts == self.failures.len() && self.counts.active == 0;
         conflicts > 0 && (has_no_other_cause || self.has_reached_max_failures)
     }
@@ -336,22 +336,6 @@ struct CompletedJob {
     has_reached_max_failures: bool,
 }
 
-/// The progress of a job, including its retries.
-struct JobProgressReport {
-    /// The id of the job, or of its current retry.
-    run: String,
-    state: Reported<JobState>,
-    terminate_reason: Option<String>,
-    counts: ReportedTaskCounts,
-}
-
-async fn fetch_progress(client: &Client, job: &str) -> anyhow::Result<JobProgressReport> {
-    let JobRuns { current, state, terminate_reason, active, running, succeeded, failed, .. } =
-        client.ask_patiently(routes::JOB_RUNS.at([job])).await?;
-    let counts = ReportedTaskCounts { active, running, succeeded, failed };
-    Ok(JobProgressReport { run: current, state, terminate_reason, counts })
-}
-
 /// Shows a job's progress until it is completed.
 async fn poll_until_complete(
     client: &Client,
@@ -367,8 +351,12 @@ async fn poll_until_complete(
     let mut countdown = Countdown::default();
     let mut events = TaskEventPoller::new(client, job);
     loop {
-        let JobProgressReport { run, state, terminate_reason, counts } =
-            fetch_progress(client, job).await.context("could not read the job's progress")?;
+        let view =
+            views::job_patiently(client, job).await.context("could not read the job's progress")?;
+        let run = view.current_run_id().to_owned();
+        let counts = view.counts();
+        let has_ended = view.is_over();
+        let JobView { state, terminate_reason, .. } = view;
         let completed = of_last_submission(counts, own_tasks).succeeded + counts.failed;
         let total = counts.active + counts.running + completed;
         // A stored job has no task if all its results were up to date.
@@ -390,11 +378,7 @@ async fn poll_until_complete(
             bar.finish_and_clear();
             // Deleting a job removes its waiting tasks first, so a job that is being deleted can
             // look complete.
-            let current = client.fetch::<BatchJob>(&format!("/jobs/{job}")).await;
-            ensure!(
-                !current.is_ok_and(|current| current.state == JobState::Deleting),
-                "the job `{job}` is being deleted"
-            );
+            ensure!(state != JobState::Deleting, "the job `{job}` is being deleted");
             return Ok(CompletedJob { counts, has_reached_max_failures });
         }
 
@@ -407,10 +391,6 @@ async fn poll_until_complete(
             return Err(command_error(CommandCode::JobHeld, message));
         }
 
-        let has_ended = matches!(
-            state.known(),
-            Some(JobState::Completed | JobState::Terminating | JobState::Deleting)
-        );
         if has_ended && !has_reached_max_failures {
             bar.finish_and_clear();
             let (code, outcome) = match terminate_reason.as_deref() {
@@ -486,11 +466,11 @@ fn bar_message(counts: ReportedTaskCounts, time_left: Option<String>) -> String 
 
 /// Names the ended jobs that a skipped job waited for, with their states.
 async fn skip_reason(client: &Client, job: &str) -> String {
-    let job_details = details(client, job).await.unwrap_or_default();
-    let causes = failure_origin::causes(job_details.skipped_by.unwrap_or_default());
+    let inspection = views::inspect_job(client, job).await.unwrap_or_default();
+    let causes = failure_origin::causes(inspection.skipped_by.unwrap_or_default());
     causes.iter().for_each(labels::remember);
 
-    let describe = |other: &JobSummary| format!("job `{}` ({})", other.job, other.status_name());
+    let describe = |other: &JobView| format!("job `{}` ({})", other.id, other.status_name());
     let ended: Vec<String> = causes.iter().map(describe).collect();
     let dependencies = if ended.is_empty() { "a job".to_owned() } else { ended.join(" and ") };
     format!("was skipped because {dependencies} did not end as --after requires")
@@ -499,10 +479,10 @@ async fn skip_reason(client: &Client, job: &str) -> String {
 /// Whether a job that was disabled a moment ago is held, so that it does not start by itself after
 /// its dependencies or at its begin time.
 async fn is_held(client: &Client, job: &str) -> anyhow::Result<bool> {
-    let job_details = client.ask_patiently(routes::INSPECT_JOB.at([job])).await?;
+    let inspection = client.ask_patiently(routes::INSPECT_JOB.at([job])).await?;
 
-    let has_hold = job_details.start.is_some_and(|start| start.hold.is_whole());
-    Ok(job_details.state == JobState::Disabled && has_hold)
+    let has_hold = inspection.start.is_some_and(|start| start.hold.is_whole());
+    Ok(inspection.job.state == JobState::Disabled && has_hold)
 }
 
 /// Task counts in the format of the Batch API.

@@ -1,21 +1,17 @@
 //! Follows one task: waits for its start or its end, and prints its output.
-//!
-//! The logic works on [`BatchTask`]. The public functions pass the task as JSON only because their
-//! signatures are released.
 
 use super::delays::DelayWatch;
 use super::endless_wait::EndlessWaitWatch;
 use super::task_events::TaskEventPoller;
 use anyhow::{bail, ensure};
 use lote_api::errors::Code;
-use lote_api::job_status::inspect_job_and_task::TaskDetails;
+use lote_api::job_status::job_views::RunView;
 use lote_api::routes;
-use lote_client::batch_types::{self, BatchJob, BatchTask, WithJson};
-use lote_client::jobs::waiting_reason;
-use lote_client::{Client, azure_routes, encode_segment, has_any_code, has_code, is_transient};
+use lote_api::task_details::task_views::{TaskNode, TaskStatus, TaskView};
+use lote_client::jobs::{views, waiting_reason};
+use lote_client::{Client, azure_routes, has_any_code, has_code, is_transient};
 use lote_terminal::{Output, note};
-use lote_types::model::{JobState, NodeState, TaskState};
-use serde_json::Value;
+use lote_types::model::{NodeState, TaskState};
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -38,25 +34,20 @@ const LAST_READS_MAX: u32 = 100;
 
 /// Fails if the job has ended or is ending, so that the task will never start.
 pub async fn ensure_can_run(client: &Client, job: &str, task: &str) -> anyhow::Result<()> {
-    let job = client.fetch(&format!("/jobs/{}", encode_segment(job))).await;
-    let is_over = |job: BatchJob| {
-        use JobState::{Completed, Deleting, Terminating};
-        matches!(job.state.known(), Some(Terminating | Completed | Deleting))
-    };
-    ensure!(!job.is_ok_and(is_over), "task {task} never ran, and its job is over");
+    let view = views::job(client, job).await;
+    let is_over = view.is_ok_and(|view| view.first_run().is_some_and(RunView::is_over));
+    ensure!(!is_over, "task {task} never ran, and its job is over");
     Ok(())
 }
 
-/// Whether the process of a cancelled task may still be running.
-async fn may_still_run(client: &Client, job: &str, task: &str) -> bool {
-    let details = client.ask_patiently(routes::INSPECT_TASK.at([job, task])).await;
-    matches!(details, Ok(TaskDetails { end_confirmed: Some(false), .. }))
-}
-
 /// Waits until a task has started or ended, and prints why it waits. Returns the task.
-pub async fn wait_until_started(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
+pub async fn wait_until_started(
+    client: &Client,
+    job: &str,
+    task: &str,
+) -> anyhow::Result<TaskView> {
     let states = [TaskState::Running, TaskState::Completed];
-    Ok(wait_for_state(client, job, task, &states).await?.json)
+    wait_for_state(client, job, task, &states).await
 }
 
 /// Waits until a task has ended, and returns it.
@@ -64,8 +55,8 @@ pub(crate) async fn wait_until_ended(
     client: &Client,
     job: &str,
     task: &str,
-) -> anyhow::Result<Value> {
-    Ok(wait_for_state(client, job, task, &[TaskState::Completed]).await?.json)
+) -> anyhow::Result<TaskView> {
+    wait_for_state(client, job, task, &[TaskState::Completed]).await
 }
 
 async fn wait_for_state(
@@ -73,14 +64,13 @@ async fn wait_for_state(
     job: &str,
     task: &str,
     states: &[TaskState],
-) -> anyhow::Result<WithJson<BatchTask>> {
-    let path = format!("/jobs/{}/tasks/{}", encode_segment(job), encode_segment(task));
+) -> anyhow::Result<TaskView> {
     let mut events = TaskEventPoller::new(client, job);
     let mut reporter = WaitReporter::default();
 
     loop {
-        let current: WithJson<BatchTask> = client.fetch_patiently(&path).await?;
-        if states.iter().any(|state| current.state == *state) {
+        let current = client.ask_patiently(views::task_in_run(job, task)).await?;
+        if states.contains(&current.state) {
             return Ok(current);
         }
 
@@ -91,7 +81,11 @@ async fn wait_for_state(
 
 /// Copies a task's stdout and stderr to ours until the task is completed. Returns the task. A
 /// closed pipe is an error only if the task is still running.
-pub(crate) async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
+pub(crate) async fn print_output(
+    client: &Client,
+    job: &str,
+    task: &str,
+) -> anyhow::Result<TaskView> {
     let file = |name: &str| azure_routes::TASK_FILE.at([job, task, name]);
     let mut stdout = Output::Stdout;
     let mut stderr = Output::Stderr;
@@ -123,17 +117,17 @@ pub(crate) async fn print_output(client: &Client, job: &str, task: &str) -> anyh
             return Err(error);
         }
 
-        let has_run = end.task.execution_info.exit_code.is_some();
+        let has_run = end.task.exit_code.is_some();
         if has_run && has_code(&error, Code::TaskFilesUnavailable) {
             note!("the end of the output may be missing: {error}");
         }
     }
-    Ok(end.task.json)
+    Ok(end.task)
 }
 
 /// A completed task whose output has been copied.
 struct OutputEnd {
-    task: WithJson<BatchTask>,
+    task: TaskView,
     /// Why the last read of the output failed.
     read_error: Option<anyhow::Error>,
 }
@@ -172,9 +166,9 @@ pub async fn stream_output(
     job: &str,
     task: &str,
     streams: &mut [FollowedFile<'_>],
-) -> anyhow::Result<(Value, Option<anyhow::Error>)> {
+) -> anyhow::Result<(TaskView, Option<anyhow::Error>)> {
     let end = copy_until_completed(client, job, task, streams).await?;
-    Ok((end.task.json, end.read_error))
+    Ok((end.task, end.read_error))
 }
 
 async fn copy_until_completed(
@@ -183,7 +177,6 @@ async fn copy_until_completed(
     task: &str,
     streams: &mut [FollowedFile<'_>],
 ) -> anyhow::Result<OutputEnd> {
-    let path = format!("/jobs/{}/tasks/{}", encode_segment(job), encode_segment(task));
     let mut attempt_start = None;
     let mut last_reads = 0;
     let mut events = TaskEventPoller::new(client, job);
@@ -193,16 +186,16 @@ async fn copy_until_completed(
     loop {
         // Read the state before the files, so that the last read comes after the task's confirmed
         // end.
-        let current: WithJson<BatchTask> = client.fetch_patiently(&path).await?;
+        let current = client.ask_patiently(views::task_in_run(job, task)).await?;
         let mut is_completed = current.state == TaskState::Completed;
-        if is_completed && current.execution_info.failure_code() == "TaskEnded" {
+        if is_completed && current.failure_code() == "TaskEnded" {
             let is_late =
                 cancelled_at.get_or_insert_with(Instant::now).elapsed() >= CANCEL_GRACE_PERIOD;
-            is_completed = is_late || !may_still_run(client, job, task).await;
+            is_completed = is_late || !current.may_still_run;
         }
 
-        let start_time = &current.execution_info.start_time;
-        if attempt_start.replace(start_time.clone()).is_some_and(|known| known != *start_time) {
+        let start = current.command_start();
+        if attempt_start.replace(start).is_some_and(|known| known != start) {
             // Each attempt starts with new files.
             streams.iter_mut().for_each(|stream| stream.written = 0);
         }
@@ -240,13 +233,12 @@ async fn copy_until_completed(
 
 /// Whether the files of a completed task may be readable in a moment: the coordinator was lost, or
 /// the node exists but did not answer.
-async fn may_become_readable(client: &Client, task: &BatchTask, error: &anyhow::Error) -> bool {
+async fn may_become_readable(client: &Client, task: &TaskView, error: &anyhow::Error) -> bool {
     if !has_code(error, Code::TaskFilesUnavailable) {
         return is_transient(error) && !has_code(error, Code::InternalError);
     }
 
-    let Some(pool) = &task.node_info.pool_id else { return false };
-    let Some(node) = &task.node_info.node_id else { return false };
+    let Some(TaskNode { pool, id: node }) = &task.node else { return false };
 
     let node = client.ask_patiently(azure_routes::NODE.at([pool, node])).await;
     node.is_ok_and(|node| node.state == NodeState::Idle || node.state == NodeState::Running)
@@ -278,7 +270,7 @@ impl WaitReporter {
         client: &Client,
         job: &str,
         task: &str,
-        current: &BatchTask,
+        current: &TaskView,
     ) -> anyhow::Result<()> {
         self.endless_wait_watch.poll(client, job).await?;
         for delay in self.delay_watch.poll(client, job).await {
@@ -320,20 +312,19 @@ pub async fn cancel_job(client: &Client, job: &str) -> anyhow::Result<()> {
 
 /// The exit code of a completed task, or why it has none. Prints the reason of a failure that the
 /// code does not explain.
-pub fn task_exit_code(task: &Value) -> anyhow::Result<ExitCode> {
-    let info = batch_types::read::<BatchTask>(task)?.execution_info;
-    let reason = info.failure_message();
-    if let Some(code) = info.exit_code {
-        if let Some(reason) = reason.filter(|_| info.failure_code() != "FailureExitCode") {
+pub fn task_exit_code(task: &TaskView) -> anyhow::Result<ExitCode> {
+    let reason = task.failure_message();
+    if let Some(code) = task.exit_code {
+        if let Some(reason) = reason.filter(|_| task.failure_code() != "FailureExitCode") {
             note!("{reason}");
         }
 
         // Report a failure if the command's output files could not be uploaded.
-        let lacks_files = info.failure_code().starts_with("FileUpload");
+        let lacks_files = task.failure_code().starts_with("FileUpload");
         return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1).max(lacks_files.into())));
     }
 
-    if info.has_failed() {
+    if task.status == TaskStatus::Failed {
         bail!("{}", reason.unwrap_or("the task did not start"));
     }
     Ok(ExitCode::SUCCESS)

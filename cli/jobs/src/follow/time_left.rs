@@ -2,8 +2,8 @@
 
 use lote_api::job_status::job_overview::JobOverview;
 use lote_api::job_status::jobs::{ReportedTaskCounts, estimate_left_ms};
-use lote_api::routes;
 use lote_client::Client;
+use lote_client::jobs::views;
 use lote_types::format;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -70,8 +70,7 @@ impl Countdown {
         let is_due = self.last_fetch.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
         if is_due && !is_current {
             // After a failure the bar has no time left; the poll of the counts reports an outage.
-            let response =
-                timeout(REFRESH_INTERVAL, client.ask(routes::JOB_OVERVIEW.at([job]))).await;
+            let response = timeout(REFRESH_INTERVAL, views::overview(client, job)).await;
             let overview = response.ok().and_then(Result::ok);
             let left = overview.and_then(|overview| TimeLeft::from_overview(&overview, counts));
 

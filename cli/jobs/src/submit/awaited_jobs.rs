@@ -3,9 +3,8 @@
 use super::LocalJob;
 use super::options::start_conditions::AfterSpec;
 use anyhow::{Context, ensure};
-use lote_api::job_control::retry::JobRuns;
-use lote_api::routes;
 use lote_client::Client;
+use lote_client::jobs::views;
 use lote_terminal::note;
 use lote_types::model::JobState;
 use lote_types::spec::DependencyEvent;
@@ -27,8 +26,8 @@ pub async fn await_earlier_stages(client: &Client, job: &LocalJob) -> anyhow::Re
     );
 
     for AfterSpec { id, .. } in &job.after {
-        let mut runs = fetch_runs(client, id).await.context("--after")?;
-        if runs.active + runs.running > 0 && runs.state != JobState::Completed {
+        let mut awaited = views::job_patiently(client, id).await.context("--after")?;
+        if awaited.active + awaited.running > 0 && awaited.state != JobState::Completed {
             if job.settings.dry_run {
                 note!("warning: job `{id}` has not ended, so other tasks may have to run then");
                 continue;
@@ -36,14 +35,10 @@ pub async fn await_earlier_stages(client: &Client, job: &LocalJob) -> anyhow::Re
             note!("waiting for job `{id}` to end; this job is submitted only after that");
         }
 
-        while runs.state != JobState::Completed {
+        while awaited.state != JobState::Completed {
             tokio::time::sleep(POLL_INTERVAL).await;
-            runs = fetch_runs(client, id).await.context("--after")?;
+            awaited = views::job_patiently(client, id).await.context("--after")?;
         }
     }
     Ok(())
-}
-
-pub async fn fetch_runs(client: &Client, job: &str) -> anyhow::Result<JobRuns> {
-    client.ask_patiently(routes::JOB_RUNS.at([job])).await
 }

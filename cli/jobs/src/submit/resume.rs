@@ -19,8 +19,8 @@ use lote_api::job_control::submission::{
     NextRun, ResumeTarget, Submission, SubmissionTasks, append_number,
 };
 use lote_api::routes;
-use lote_api::task_details::task_table::{TaskRow, TaskStatus};
-use lote_client::jobs::{labels, latest_runs};
+use lote_api::task_details::task_views::{TaskStatus, TaskView};
+use lote_client::jobs::{labels, views};
 use lote_client::{Client, has_code};
 use lote_files::sent_files::origin_record::renew_dependent_files;
 use lote_terminal::note;
@@ -51,7 +51,7 @@ impl ResumedJob {
     ) -> anyhow::Result<Option<ResumedJob>> {
         let Some(run) = fetch_next_run(client, id).await? else { return Ok(None) };
 
-        let rows = latest_runs::fetch_task_rows(client, id).await?;
+        let rows = views::task_table(client, id).await?;
         let has_table = list_entries(&task_set.tasks).iter().any(|entry| entry.table_row.is_some());
         let stages =
             if has_table { EarlierStage::fetch_all(client, &job.after).await? } else { Vec::new() };
@@ -125,32 +125,32 @@ pub async fn fetch_next_run(client: &Client, job: &str) -> anyhow::Result<Option
     }
 }
 
-fn must_run(row: &TaskRow) -> bool {
+fn must_run(row: &TaskView) -> bool {
     matches!(row.status, TaskStatus::Failed | TaskStatus::NotRun)
 }
 
-fn command_words(row: &TaskRow) -> Vec<String> {
+fn command_words(row: &TaskView) -> Vec<String> {
     shell::split(&row.command).unwrap_or_default()
 }
 
 /// Matches commands against the job's existing tasks. Pure.
 struct TaskMatcher<'a> {
-    rows: &'a [TaskRow],
+    rows: &'a [TaskView],
     stages: &'a [EarlierStage],
-    unmatched: BTreeMap<&'a str, &'a TaskRow>,
+    unmatched: BTreeMap<&'a str, &'a TaskView>,
     /// The tasks that were made from each row of a table, in any of its versions.
-    by_row_key: BTreeMap<&'a RowKey, Vec<&'a TaskRow>>,
+    by_row_key: BTreeMap<&'a RowKey, Vec<&'a TaskView>>,
     /// The successful tasks that the submission keeps.
-    done: Vec<&'a TaskRow>,
+    done: Vec<&'a TaskView>,
     /// Each failed task that a changed row replaces, with the new row.
-    replaced: Vec<(&'a TaskRow, String)>,
+    replaced: Vec<(&'a TaskView, String)>,
     /// The tasks that stay although their rows have changed, because they have not failed.
-    kept: Vec<&'a TaskRow>,
+    kept: Vec<&'a TaskView>,
 }
 
 impl<'a> TaskMatcher<'a> {
-    fn new(rows: &'a [TaskRow], stages: &'a [EarlierStage]) -> TaskMatcher<'a> {
-        let mut by_row_key: BTreeMap<&RowKey, Vec<&TaskRow>> = BTreeMap::new();
+    fn new(rows: &'a [TaskView], stages: &'a [EarlierStage]) -> TaskMatcher<'a> {
+        let mut by_row_key: BTreeMap<&RowKey, Vec<&TaskView>> = BTreeMap::new();
         for row in rows {
             if let Some(key) = &row.row_key {
                 by_row_key.entry(key).or_default().push(row);
@@ -277,8 +277,8 @@ impl<'a> TaskMatcher<'a> {
         entries: &mut Vec<SweepEntry>,
         script: &[String],
     ) -> Vec<u64> {
-        let mut settled: BTreeMap<_, Vec<&TaskRow>> = BTreeMap::new();
-        let mut failed: BTreeMap<&str, VecDeque<&TaskRow>> = BTreeMap::new();
+        let mut settled: BTreeMap<_, Vec<&TaskView>> = BTreeMap::new();
+        let mut failed: BTreeMap<&str, VecDeque<&TaskView>> = BTreeMap::new();
         for row in self.rows {
             if must_run(row) {
                 failed.entry(row.input_or_id()).or_default().push_back(row)
@@ -317,10 +317,10 @@ impl<'a> TaskMatcher<'a> {
     }
 
     /// Returns the failed task of an earlier version of the entry's row, if there is exactly one.
-    fn replace_earlier_row(&mut self, entry: &SweepEntry) -> Option<&'a TaskRow> {
+    fn replace_earlier_row(&mut self, entry: &SweepEntry) -> Option<&'a TaskView> {
         let key = entry.table_row.as_ref()?.key()?;
         let tasks = self.by_row_key.get(&key)?;
-        let failed: Vec<&TaskRow> = tasks.iter().copied().filter(|task| must_run(task)).collect();
+        let failed: Vec<&TaskView> = tasks.iter().copied().filter(|task| must_run(task)).collect();
 
         match failed[..] {
             [task] => {

@@ -10,8 +10,8 @@ use crate::follow::task::{CLOSED_PIPE_EXIT_CODE, cancel_job, task_exit_code};
 use anyhow::{bail, ensure};
 use futures::future::LocalBoxFuture;
 use lote_api::job_status::job_filter::{QueueFilter, TaskDetail};
+use lote_api::task_details::task_views::TaskView;
 use lote_client::Client;
-use lote_client::batch_types::{self, BatchTask};
 use lote_client::common_options::client;
 use lote_client::interrupts::Interrupts;
 use lote_files::sent_files::collect;
@@ -19,7 +19,6 @@ use lote_files::sent_files::origin_record::CollectRecord;
 use lote_shared::clock;
 use lote_terminal::{Output, note};
 use lote_types::model::EndCause;
-use serde_json::Value;
 use std::fmt;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -76,7 +75,7 @@ pub async fn main(
 
     let exit_code = task_exit_code(&task);
     let has_failed = !exit_code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS);
-    explain_end(&job, id, &batch_types::read(&task)?);
+    explain_end(&job, id, &task);
     let lacks_results =
         !job.store.is_empty() && follow::stored_files::report(&client, id, has_failed).await;
     follow::usage_summary::print(&client, id).await;
@@ -85,15 +84,14 @@ pub async fn main(
     if lacks_results && !has_failed { Ok(ExitCode::FAILURE) } else { exit_code }
 }
 
-fn explain_end(job: &LocalJob, id: &str, task: &BatchTask) {
-    let info = &task.execution_info;
-    let message = info.failure_message().unwrap_or_default();
-    let cause = EndCause::from_failure(info.failure_code(), message);
+fn explain_end(job: &LocalJob, id: &str, task: &TaskView) {
+    let message = task.failure_message().unwrap_or_default();
+    let cause = EndCause::from_failure(task.failure_code(), message);
 
     if job.settings.retries != 0 && cause == Some(EndCause::TimeLimit) {
         note!("the task reached its time limit; {}", follow::failures::time_limit_advice(id));
     }
-    if job.is_stored && info.exit_code == Some(CLOSED_PIPE_EXIT_CODE.into()) {
+    if job.is_stored && task.exit_code == Some(CLOSED_PIPE_EXIT_CODE.into()) {
         note!("{}", follow::failures::CLOSED_PIPE_HINT);
     }
 }
@@ -106,7 +104,7 @@ pub fn run_attached<'a>(
     submitter: &'a dyn Submitter,
     job: &'a mut LocalJob,
     on_start: &'a dyn Fn(&LocalJob),
-) -> LocalBoxFuture<'a, anyhow::Result<ControlFlow<ExitCode, Value>>> {
+) -> LocalBoxFuture<'a, anyhow::Result<ControlFlow<ExitCode, TaskView>>> {
     Box::pin(async move {
         let (id, mut interrupts) = match submit_and_await_start(client, submitter, job).await? {
             ControlFlow::Continue(started) => started,

@@ -7,7 +7,8 @@ use anyhow::{Context, bail, ensure};
 use lote_api::capacity::azure_pool;
 use lote_api::file_storage::applications::ActivationRequest;
 use lote_api::routes;
-use lote_client::batch_types::JobTaskCounts;
+use lote_api::task_details::task_views::{TaskFilter, TaskQuery};
+use lote_client::jobs::views;
 use lote_client::{Client, azure_routes};
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
 use lote_shared::clock;
@@ -212,9 +213,7 @@ async fn monitor_through_failover(cluster: &mut DemoCluster<'_>) -> anyhow::Resu
 /// demo with its reason.
 async fn wait_for_tasks(cluster: &mut DemoCluster<'_>, count: usize) -> anyhow::Result<u64> {
     loop {
-        let JobTaskCounts { task_counts } =
-            cluster.client.ask_patiently(azure_routes::TASK_COUNTS.at([JOB])).await?;
-        let progress = task_counts.context("the coordinator's reply has no task counts")?;
+        let progress = views::job_patiently(&cluster.client, JOB).await?;
         if progress.failed > 0 {
             bail!("a task failed: {}", first_failure(&cluster.client).await?);
         }
@@ -240,12 +239,13 @@ async fn check_disks(client: &Client) -> anyhow::Result<()> {
 }
 
 async fn first_failure(client: &Client) -> anyhow::Result<String> {
-    let tasks = client.ask_list(azure_routes::LIST_TASKS.at([JOB]), TASK_COUNT).await?;
-    let failed = tasks.iter().find(|task| task.execution_info.has_failed());
+    let query =
+        TaskQuery { filter: Some(TaskFilter::Failed), limit: Some(1), ..TaskQuery::default() };
+    let failed = views::tasks(client, JOB, query).await?.pop();
     let failed = failed.context(
         "internal error: the job reports a failed task, but none of its tasks has failed",
     )?;
-    let reason = failed.execution_info.failure_message().unwrap_or_default();
+    let reason = failed.failure_message().unwrap_or_default();
     Ok(format!("{}: {reason}", failed.id))
 }
 

@@ -6,12 +6,12 @@
 use anyhow::Context;
 use clap::{Arg, Command};
 use lote_api::capacity::usage::LimitList;
-use lote_api::job_status::jobs::JobSummary;
+use lote_api::job_status::job_views::JobView;
 use lote_api::routes;
-use lote_client::batch_types::ResourceId;
+use lote_api::task_details::task_views::TaskQuery;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::jobs::reference;
-use lote_client::{Client, azure_routes, encode_segment};
+use lote_client::jobs::{reference, views};
+use lote_client::{Client, azure_routes};
 use lote_commands::job::list::{JobListFilter, fetch_newest};
 use lote_terminal::outln;
 use lote_types::model::{JobId, JobLabel};
@@ -118,8 +118,6 @@ async fn fetch_names(
     earlier_values: &BTreeMap<String, String>,
     words: &[String],
 ) -> anyhow::Result<Vec<String>> {
-    let ids = |items: Vec<ResourceId>| items.into_iter().map(|item| item.id).collect();
-
     Ok(match id {
         "pool" => {
             let pools = client.ask_list(azure_routes::LIST_POOLS, NAMES_MAX).await?;
@@ -136,13 +134,14 @@ async fn fetch_names(
         // A stage's name is an id that its user has chosen.
         "stage" => {
             let (newest, _) = fetch_newest(client, &JobListFilter::default(), NAMES_MAX).await?;
-            let ids = newest.into_iter().filter(|job| !job.is_retry).map(|job| job.job);
+            let ids = newest.into_iter().filter(|job| !job.is_retry).map(|job| job.id);
             ids.filter(|id| JobLabel::generated_stem(id).is_none()).collect()
         }
         "task" | "tasks" => {
             let job = earlier_values.get("job").context("it is not there yet")?;
-            let job = encode_segment(&reference::resolve_any(client, job).await?);
-            ids(client.fetch_list(&format!("/jobs/{job}/tasks"), NAMES_MAX).await?)
+            let job = reference::resolve_any(client, job).await?;
+            let query = TaskQuery { limit: Some(NAMES_MAX), ..TaskQuery::default() };
+            views::tasks(client, &job, query).await?.into_iter().map(|task| task.id).collect()
         }
         "node" => {
             let pool = earlier_values.get("pool").context("it is not there yet")?;
@@ -163,15 +162,15 @@ async fn fetch_names(
 }
 
 /// The words by which the command in `words` can refer to a job.
-fn job_words(job: JobSummary, words: &[String]) -> impl Iterator<Item = String> {
+fn job_words(job: JobView, words: &[String]) -> impl Iterator<Item = String> {
     let takes_names = !words.iter().take(2).any(|word| REFUSING_NAMES.contains(&word.as_str()));
-    let name = job.label.and_then(|label| label.name);
+    let name = job.label.name;
     let name = name.filter(|name| takes_names && JobId::new(name).is_ok());
 
     // `lote queue` does not show a generated id, so it is offered only once it has been begun.
-    let is_id_wanted = JobLabel::generated_stem(&job.job)
+    let is_id_wanted = JobLabel::generated_stem(&job.id)
         .is_none_or(|stem| words.last().is_some_and(|typed| typed.len() > stem.len()));
-    [Some(format!("@{}", job.number)), name, is_id_wanted.then_some(job.job)].into_iter().flatten()
+    [Some(format!("@{}", job.number)), name, is_id_wanted.then_some(job.id)].into_iter().flatten()
 }
 
 /// `lote names`: prints the names that start with the last word.

@@ -16,7 +16,6 @@ use lote_api::errors::Code;
 use lote_api::job_control::retry::{RetryRequest, RetrySelection};
 use lote_api::job_status::job_filter::{JobQuery, TaskDetail};
 use lote_api::routes;
-use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::{Client, azure_routes, has_any_code, has_code, jobs};
 use lote_files::local_inputs::changes::refuse_changed_inputs;
 use lote_jobs::submit::options::getopt::ValueKind::{Maybe, Nothing, Value};
@@ -26,7 +25,6 @@ use lote_jobs::submit::options::slurm::dependency::parse_job_and_index;
 use lote_terminal::output::one_line;
 use lote_types::model::HostChoice;
 use lote_types::spec::StartChange;
-use serde_json::json;
 use std::process::ExitCode;
 
 pub const COMMAND: SlurmCommand =
@@ -597,8 +595,6 @@ async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String,
                 // Requeue a single task even if it seems not to have started: it may be requeueing
                 // itself before its start is reported.
                 let is_single_row = rows.len() == 1;
-                let latest_runs =
-                    LatestRuns::fetch(&client, &first.job.id).await.map_err(to_failure)?;
                 let mut ended = Vec::new();
 
                 for row in rows.iter().filter(|row| is_single_row || row.task.started.is_some()) {
@@ -606,11 +602,17 @@ async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String,
                         RowScope::ArrayTask(index) => index.to_string(),
                         // The row has no task id until the start is reported; a job's only task has
                         // the id 1.
-                        _ if row.task.task.is_empty() => "1".to_owned(),
-                        _ => row.task.task.clone(),
+                        _ if row.task.id.is_empty() => "1".to_owned(),
+                        _ => row.task.id.clone(),
                     };
-                    let requeue = azure_routes::REQUEUE_TASK.at([latest_runs.run(&task), &task]);
-                    match client.call(requeue).await {
+                    // Only a task that has started says which run it is in.
+                    let run = if row.task.id.is_empty() {
+                        let found = jobs::views::latest_run(&client, &first.job.id, &task);
+                        found.await.map_err(to_failure)?
+                    } else {
+                        row.task.retry.as_ref().unwrap_or(&first.job.id).clone()
+                    };
+                    match client.call(azure_routes::REQUEUE_TASK.at([&run, &task])).await {
                         Err(error) if has_any_code(&error, &NEEDS_RETRY_CODES) => ended.push(task),
                         result => drop(result.map_err(to_failure)?),
                     }
@@ -647,6 +649,7 @@ async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String,
 mod tests {
     use super::*;
     use crate::formats::job_rows::tests::{array, queue};
+    use serde_json::json;
 
     fn said(arguments: &[&str]) -> String {
         let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();

@@ -10,8 +10,7 @@ use lote_api::job_control::change_resources::{GpuRequest, NeedsChange, TaskNeeds
 use lote_api::job_control::slurm_options::SlurmOptionChange;
 use lote_api::job_status::job_filter::JobQuery;
 use lote_api::routes;
-use lote_client::batch_types::BatchJob;
-use lote_client::{Client, azure_routes, encode_segment, jobs};
+use lote_client::{Client, azure_routes, jobs};
 use lote_jobs::submit::options::slurm::dependency;
 use lote_jobs::submit::options::slurm::dependency::{JobNaming, parse_job_and_index};
 use lote_jobs::submit::options::slurm::rare_options;
@@ -354,8 +353,8 @@ async fn check_size(
 fn task_id(row: &JobRow) -> String {
     match row.part {
         RowScope::ArrayTask(index) => index.to_string(),
-        _ if row.task.task.is_empty() => "1".to_owned(),
-        _ => row.task.task.clone(),
+        _ if row.task.id.is_empty() => "1".to_owned(),
+        _ => row.task.id.clone(),
     }
 }
 
@@ -450,7 +449,6 @@ async fn move_to_pool(client: &Client, rows: &[JobRow], pool: &str) -> Result<()
     }
 
     let job = &rows[0].job;
-    let path = format!("/jobs/{}", encode_segment(&job.id));
     // Pause the job with a begin time, which leaves its hold and dependencies unchanged and expires
     // if this command is interrupted.
     let pauses = !job.start.blocks_job();
@@ -465,7 +463,8 @@ async fn move_to_pool(client: &Client, rows: &[JobRow], pool: &str) -> Result<()
 
     let result = async {
         for _ in 0..POLLS_MAX {
-            if client.fetch::<BatchJob>(&path).await?.state == JobState::Disabled {
+            let view = jobs::views::job(client, &job.id).await?;
+            if view.first_run().is_some_and(|run| run.state == JobState::Disabled) {
                 let patch = json!({ "poolInfo": { "poolId": pool } });
                 return patch_job(client, &job.id, &patch).await.map_err(EarlyExit::from);
             }

@@ -3,13 +3,13 @@
 use crate::formats::job_states::{SlurmState, StateReason};
 use crate::hostlist;
 use lote_api::job_status::job_views::{JobList, JobView, WaitingTasks};
-use lote_types::model::{JobState, Resources};
+use lote_types::model::Resources;
 use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::slurm::steps::StepExit;
 use std::ops::Deref;
 use std::rc::Rc;
 
-pub use lote_api::job_status::job_views::TaskView as Task;
+pub use lote_api::task_details::task_views::TaskView as Task;
 
 /// The jobs that a query has found, in the order of their numbers.
 #[derive(Debug)]
@@ -99,13 +99,9 @@ impl SlurmJob {
         }
     }
 
-    fn is_over(&self) -> bool {
-        matches!(self.state, JobState::Completed | JobState::Terminating | JobState::Deleting)
-    }
-
     /// Whether the job's tasks are numbered. Tasks from other interfaces may have arbitrary names.
     fn is_array(&self) -> bool {
-        let is_number = |task: &Task| task.task.parse::<u64>().is_ok();
+        let is_number = |task: &Task| task.id.parse::<u64>().is_ok();
         let waiting: u64 =
             self.waiting.iter().map(|waiting| waiting.last - waiting.first + 1).sum();
         self.slurm_options.array.is_some()
@@ -125,7 +121,7 @@ fn build_rows(job: &Rc<SlurmJob>, now: u64, expand_array: bool) -> Vec<JobRow> {
     };
     let waiting_state = |waiting: &WaitingTasks| {
         if job.is_over() {
-            SlurmState::for_unstarted(job.standing)
+            SlurmState::for_unstarted(job.status())
         } else {
             SlurmState::from_wait_cause(waiting.why, job)
         }
@@ -186,7 +182,7 @@ fn build_rows(job: &Rc<SlurmJob>, now: u64, expand_array: bool) -> Vec<JobRow> {
     }
 
     let mut started_tasks: Vec<(u64, &Task)> =
-        job.tasks.iter().filter_map(|task| Some((task.task.parse().ok()?, task))).collect();
+        job.tasks.iter().filter_map(|task| Some((task.id.parse().ok()?, task))).collect();
     started_tasks.sort_by_key(|(number, _)| *number);
     for (number, task) in started_tasks {
         let (state, reason) = SlurmState::from_task(task);
@@ -344,7 +340,7 @@ impl JobRow {
 
     /// The ids of the run and the task.
     pub(crate) fn ids(&self) -> [&str; 2] {
-        [self.task.retry.as_ref().unwrap_or(&self.job.id), &self.task.task]
+        [self.task.retry.as_ref().unwrap_or(&self.job.id), &self.task.id]
     }
 
     /// Expands those patterns in a file name whose values are already known.

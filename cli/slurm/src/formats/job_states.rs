@@ -2,7 +2,8 @@
 //! values.
 
 use crate::formats::job_rows::{SlurmJob, Task};
-use lote_api::job_status::job_views::{FailureCause, JobStatus, JobView, WaitCause, WaitDetail};
+use lote_api::job_status::job_views::{JobStatus, JobView, WaitCause, WaitDetail};
+use lote_api::task_details::task_views::FailureCause;
 use lote_types::model::TaskState;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -197,14 +198,14 @@ impl SlurmState {
 
     /// Returns the state of a job that has no tasks, or tasks with names instead of numbers.
     pub fn from_job(job: &SlurmJob) -> (SlurmState, StateReason) {
-        match job.standing {
+        match job.status() {
             JobStatus::Running => (SlurmState::Running, StateReason::None),
             JobStatus::Waiting | JobStatus::Idle => (SlurmState::Pending, StateReason::Resources),
             JobStatus::Disabled => (SlurmState::Pending, StateReason::Held),
             JobStatus::Ending | JobStatus::Deleting => (SlurmState::Completing, StateReason::None),
             JobStatus::Failed => (SlurmState::Failed, StateReason::ExitCode),
             JobStatus::Cancelled | JobStatus::Skipped | JobStatus::TimedOut => {
-                SlurmState::for_unstarted(job.standing)
+                SlurmState::for_unstarted(job.status())
             }
             JobStatus::Done => (SlurmState::Completed, StateReason::None),
         }

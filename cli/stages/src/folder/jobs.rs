@@ -9,12 +9,11 @@ use super::settle::{JobEnd, settle};
 use super::workspace::{JobJournals, Workspace};
 use anyhow::Context;
 use lote_api::errors::Code;
-use lote_api::job_control::retry::JobRuns;
 use lote_api::job_control::submission::warnings::find_variables;
-use lote_api::routes;
-use lote_api::task_details::task_table::TaskStatus;
+use lote_api::job_status::job_views::JobView;
+use lote_api::task_details::task_views::TaskStatus;
 use lote_client::connection::outage_retry::with_retries;
-use lote_client::jobs::latest_runs;
+use lote_client::jobs::views;
 use lote_client::{Client, has_code};
 use lote_files::snapshot::pull::{self, EndedRuns};
 use lote_jobs::follow::progress::EndedJob;
@@ -47,12 +46,12 @@ pub async fn wait(client: &Client, job: &str, tasks: usize) -> anyhow::Result<Wa
     };
 
     // The tasks of a cancelled job may still be writing.
-    while let Some(runs) = with_retries(|| find_job(client, job)).await? {
-        match runs.state.known() {
+    while let Some(view) = with_retries(|| find_job(client, job)).await? {
+        match view.state.known() {
             Some(JobState::Terminating | JobState::Deleting) => {
                 tokio::time::sleep(POLL_INTERVAL).await
             }
-            _ if is_over(&runs) => break,
+            _ if is_over(&view) => break,
             _ => return Err(error),
         }
     }
@@ -60,15 +59,15 @@ pub async fn wait(client: &Client, job: &str, tasks: usize) -> anyhow::Result<Wa
 }
 
 /// Returns `None` if the cluster has no such job.
-async fn find_job(client: &Client, job: &str) -> anyhow::Result<Option<JobRuns>> {
-    match client.ask(routes::JOB_RUNS.at([job])).await {
+async fn find_job(client: &Client, job: &str) -> anyhow::Result<Option<JobView>> {
+    match views::job(client, job).await {
         Err(error) if has_code(&error, Code::JobNotFound) => Ok(None),
-        runs => runs.map(Some),
+        view => view.map(Some),
     }
 }
 
-fn is_over(runs: &JobRuns) -> bool {
-    runs.state == JobState::Completed || runs.active + runs.running == 0
+fn is_over(view: &JobView) -> bool {
+    view.state == JobState::Completed || view.active + view.running == 0
 }
 
 /// Returns `None` if the job's cluster no longer exists.
@@ -84,9 +83,9 @@ fn connect(job: &PendingJob) -> anyhow::Result<Option<Client>> {
 async fn find_end(job: &PendingJob) -> anyhow::Result<Option<JobEnd>> {
     let client = connect(job)?;
     if let Some(client) = &client
-        && let Some(runs) = find_job(client, &job.id).await?
+        && let Some(view) = find_job(client, &job.id).await?
     {
-        if !is_over(&runs) {
+        if !is_over(&view) {
             return Ok(None);
         }
         pull::pull_and_report_new(client, &job.id, true, &EndedRuns::default()).await?;
@@ -101,9 +100,9 @@ async fn find_end(job: &PendingJob) -> anyhow::Result<Option<JobEnd>> {
 pub async fn fetch_end(client: &Client, job: &PendingJob) -> anyhow::Result<JobEnd> {
     let mut unsuccessful: BTreeSet<String> = job.tasks.iter().map(|it| it.id.clone()).collect();
     match with_retries(|| find_job(client, &job.id)).await? {
-        Some(runs) if runs.succeeded == job.tasks.len() as u64 => unsuccessful.clear(),
+        Some(view) if view.succeeded == job.tasks.len() as u64 => unsuccessful.clear(),
         Some(_) => {
-            let rows = latest_runs::fetch_task_rows(client, &job.id).await?;
+            let rows = views::task_table(client, &job.id).await?;
             for row in rows.iter().filter(|row| row.status == TaskStatus::Done) {
                 unsuccessful.remove(&row.id);
             }

@@ -10,12 +10,11 @@ use lote_api::stored_jobs::pruning::ObsoleteFile;
 use lote_api::stored_jobs::selection::StoredJobCluster;
 use lote_api::stored_jobs::submitting::SubmissionTarget;
 use lote_api::stored_jobs::{StampsPage, StampsRequest};
-use lote_api::task_details::task_table::TaskRow;
+use lote_api::task_details::task_views::TaskView;
 use lote_client::connection::outage_retry::with_retries;
-use lote_client::jobs::latest_runs;
+use lote_client::jobs::views;
 use lote_client::{Client, azure_routes, has_code};
 use lote_jobs::follow::pruning;
-use lote_jobs::submit::awaited_jobs::fetch_runs;
 use lote_jobs::submit::options::start_conditions::{AfterSpec, explain_refusal};
 use lote_jobs::submit::send::{send_request, send_run};
 use lote_terminal::note;
@@ -102,15 +101,19 @@ impl StoredJobCluster for RemoteCluster<'_> {
         pages.buffered(CONCURRENT_PAGES_MAX).try_concat().await
     }
 
-    async fn tasks(&self, job: &str, only_unless_successful: bool) -> anyhow::Result<Vec<TaskRow>> {
-        let runs = fetch_runs(self.client, job).await?;
-        if only_unless_successful && runs.active + runs.running + runs.failed == 0 {
+    async fn tasks(
+        &self,
+        job: &str,
+        only_unless_successful: bool,
+    ) -> anyhow::Result<Vec<TaskView>> {
+        let view = views::job_patiently(self.client, job).await?;
+        if only_unless_successful && view.active + view.running + view.failed == 0 {
             return Ok(Vec::new());
         }
-        latest_runs::fetch_task_rows(self.client, job).await
+        views::task_table(self.client, job).await
     }
 
-    async fn delete_tasks(&self, tasks: &[&TaskRow]) -> anyhow::Result<()> {
+    async fn delete_tasks(&self, tasks: &[&TaskView]) -> anyhow::Result<()> {
         note!(
             "deleting the unsuccessful tasks that this submission no longer has: {} in total, such \
              as `{}`",
@@ -118,7 +121,7 @@ impl StoredJobCluster for RemoteCluster<'_> {
             one_line(tasks[0].input_or_id())
         );
 
-        let to_request = |row: &&TaskRow| azure_routes::DELETE_TASK.at([&row.run, &row.id]);
+        let to_request = |row: &&TaskView| azure_routes::DELETE_TASK.at([&row.run, &row.id]);
         let requests: Vec<_> = tasks.iter().map(to_request).collect();
         let delete = |request: RouteRequest<(), ()>| async move {
             match with_retries(|| self.client.call(request.clone())).await {

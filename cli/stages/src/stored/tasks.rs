@@ -11,6 +11,7 @@ use lote_api::stored_jobs::problems::Problem;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::stage_setup::{SetupRequest, StageSetup};
 use lote_client::connection::outage_retry::with_retries;
+use lote_client::jobs::views;
 use lote_client::{Client, has_code};
 use lote_files::local_inputs::changes::InputOrigin;
 use lote_files::local_inputs::mirror::{MirrorContents, MirrorUpdate};
@@ -202,8 +203,8 @@ impl Mirror {
     /// The tasks of an earlier command may need the copies that this one would delete.
     async fn await_open_tasks(&self, client: &Client) -> anyhow::Result<()> {
         let job = &self.job;
-        let has_open_tasks = async || match client.ask_patiently(routes::JOB_RUNS.at([job])).await {
-            Ok(runs) => Ok(runs.active + runs.running > 0 && runs.state != JobState::Completed),
+        let has_open_tasks = async || match views::job_patiently(client, job).await {
+            Ok(view) => Ok(view.active + view.running > 0 && view.state != JobState::Completed),
             Err(error) if has_code(&error, Code::JobNotFound) => Ok(false),
             Err(error) => Err(error),
         };

@@ -4,12 +4,12 @@ use crate::PageRequest;
 use actix_web::web;
 use lote_api::actions::{ActionTarget, ChangeRequest, NodesOf};
 use lote_api::capacity::pools::{RemovalPreparation, RemovalReadiness};
-use lote_api::job_control::retry::JobRuns;
+use lote_api::job_status::job_views::JobView;
 use lote_coordinator::api::batch::SignedJson;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::capacity::{node_removal, nodes};
-use lote_coordinator::api::native::job_control::retry;
+use lote_coordinator::api::native::job_status::job_views;
 use lote_coordinator::node_files::HostFiles;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -55,9 +55,8 @@ impl ActionTarget for PageRequest {
         answer.map(drop)
     }
 
-    async fn job_runs(&self, job: &str) -> Result<JobRuns, Error> {
-        let api = web::Data::new(self.console.api.clone());
-        retry::get_runs(self.visitor.caller.clone(), job.to_owned().into(), api).await
+    async fn job_view(&self, job: &str) -> Result<JobView, Error> {
+        job_views::find(&self.console.api, &self.visitor.caller, job)
     }
 
     async fn prepare_removal(

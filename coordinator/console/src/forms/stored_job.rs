@@ -13,13 +13,13 @@ use lote_api::stored_jobs::pruning::ObsoleteFile;
 use lote_api::stored_jobs::selection::StoredJobCluster;
 use lote_api::stored_jobs::submitting::{PlannedJob, SubmissionTarget};
 use lote_api::stored_jobs::{StampsPage, StampsRequest, checks};
-use lote_api::task_details::task_table::TaskRow;
+use lote_api::task_details::task_views::TaskView;
 use lote_coordinator::api::batch::{BatchApi, BatchCaller};
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::file_storage::job_files;
 use lote_coordinator::api::native::job_control::submission;
 use lote_coordinator::api::native::job_control::submission::{plan, resume, stored};
-use lote_coordinator::api::native::task_details::task_table;
+use lote_coordinator::api::native::task_details::task_views;
 use lote_coordinator::api::retries;
 use lote_coordinator::chunks::storage::FileStorage;
 use lote_core::state::{Action, Precondition};
@@ -304,12 +304,11 @@ impl StoredJobCluster for OwnCluster<'_> {
         Ok(fingerprints)
     }
 
-    async fn tasks(&self, job: &str, _: bool) -> Result<Vec<TaskRow>, Error> {
+    async fn tasks(&self, job: &str, _: bool) -> Result<Vec<TaskView>, Error> {
         let mut tasks = Vec::new();
         let mut after = None;
         loop {
-            let page =
-                task_table::build_page(&self.api.engine, self.caller, job, after.as_deref())?;
+            let page = task_views::table_page(&self.api.engine, self.caller, job, after)?;
             tasks.extend(page.tasks);
             after = page.next;
             if after.is_none() {
@@ -320,7 +319,7 @@ impl StoredJobCluster for OwnCluster<'_> {
     }
 
     /// Only its owner can resume a job, so the caller may delete its tasks.
-    async fn delete_tasks(&self, tasks: &[&TaskRow]) -> Result<(), Error> {
+    async fn delete_tasks(&self, tasks: &[&TaskView]) -> Result<(), Error> {
         for row in tasks {
             let job = JobId::new(&row.run).map_err(|_| Code::JobNotFound)?;
             let task = TaskId::new(&row.id).map_err(|_| Code::TaskNotFound)?;

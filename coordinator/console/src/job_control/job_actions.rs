@@ -10,7 +10,6 @@ use lote_coordinator::api::batch::lookup;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::Error;
 use lote_coordinator::api::native::job_control::start_conditions;
-use lote_coordinator::api::native::job_status::jobs::job_summary;
 use lote_coordinator::auth::rights::Right;
 use lote_types::spec::{StartChange, StartConditions};
 use serde_json::{Value, json};
@@ -85,15 +84,14 @@ pub async fn set_priority(
     job: &str,
 ) -> Result<ActionOutcome, Error> {
     let patch = json!({ "priority": form.number("priority")? });
-    let runs = request.job_runs(job).await?;
-    for run in runs.ids(job) {
-        actions::patch_run(request, run, &runs, &patch, &Value::Null).await?;
+    for run in &request.job_view(job).await?.runs {
+        actions::patch_run(request, run, &patch, &Value::Null).await?;
     }
     report(request, job, "has been updated")
 }
 
 pub async fn delete(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
-    let retries = request.job_runs(job).await?.retries;
+    let retries = request.job_view(job).await?.retry_ids();
     let is_stored_job = request.console.api.engine.read(|cluster| {
         let key = lookup::job_key(cluster, request.visitor.caller.account, job)?;
         Ok::<_, Error>(cluster.job(key).is_some_and(|job| job.spec.stored.is_some()))
@@ -114,16 +112,10 @@ pub async fn delete(request: &PageRequest, job: &str) -> Result<ActionOutcome, E
 
 /// Deletes a run with the files that were sent with it. Returns a note if its results remain.
 async fn delete_run(request: &PageRequest, run: &str) -> Result<Option<String>, Error> {
-    let engine = &request.console.api.engine;
-    let account = request.visitor.caller.account;
-    let found = engine.read(|cluster| {
-        let run = cluster.job(lookup::job_key(cluster, account, run).ok()?)?;
-        Some(job_summary(cluster, run))
-    });
     // The run has just been deleted.
-    let Some(summary) = found else { return Ok(None) };
+    let Ok(view) = request.job_view(run).await else { return Ok(None) };
     let label = job_labels::label(request, run);
 
     request.perform(Operation::JobDelete, &[run], &Value::Null).await?;
-    Ok(summary.results_wait.then(|| outcomes::results_remain(&label, summary.number)))
+    Ok(view.results_wait.then(|| outcomes::results_remain(&label, view.key())))
 }

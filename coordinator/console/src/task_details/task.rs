@@ -14,11 +14,11 @@ use crate::job_status::specs::SpecRedaction;
 use crate::layout::{FormAction, HtmlPage, button, main_button};
 use crate::page_url::{PageUrl, link};
 use crate::task_details::{task_charts, task_inputs};
-use lote_api::job_status::inspect_job_and_task::TaskDetails;
+use lote_api::job_status::inspect_job_and_task::TaskInspection;
 use lote_api::task_details::resource_usage::MachineUse;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::Error;
-use lote_coordinator::api::native::job_status::inspect::task_details;
+use lote_coordinator::api::native::job_status::inspect::inspect_task;
 use lote_coordinator::api::native::task_details::resource_usage;
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::node_files::HostFiles;
@@ -63,8 +63,8 @@ pub async fn page(
     }
 
     let account = request.visitor.caller.account;
-    let details =
-        task_details(&request.console.status, &request.visitor.caller, job, task).await.ok()??;
+    let caller = &request.visitor.caller;
+    let details = inspect_task(&request.console.status, caller, job, task, true).await.ok()?;
     let spec = request.perform(Operation::TaskGet, &[job, task], &Value::Null).await.ok()?;
     let log_state = LogState::find(request, job, task)?;
     let files = if log_state.is_waiting() {
@@ -72,7 +72,7 @@ pub async fn page(
     } else {
         task_files::list(request, job, task, "", FILES_MAX).await
     };
-    let is_running = details.state == TaskState::Running;
+    let is_running = details.task.state == TaskState::Running;
     let (key, kind, state_label) = request.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
         let kind = DisplayState::from_task(cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?);
@@ -90,7 +90,7 @@ pub async fn page(
     });
 
     let name = task_inputs::name_by_id(request, job, task);
-    let output_to = serde_json::from_value(spec[OutputTo::MEMBER].clone()).ok();
+    let output_to = details.task.output_to.as_deref().cloned();
     let attempts = TaskAttempts::read(request, job, task);
     let picked = attempts.picked(address);
     let mut sections = vec![
@@ -143,19 +143,19 @@ fn render_head(
     redaction: SpecRedaction,
     job: &str,
     task: &str,
-    details: &TaskDetails,
+    details: &TaskInspection,
     status: &Markup,
 ) -> Markup {
     let targets = [("job", job), ("task", task)];
     let action = |kind, confirmation| FormAction { kind, targets: &targets, confirmation };
 
-    let is_over = details.state == TaskState::Completed;
-    let failure = details.failure.as_deref().unwrap_or_default();
+    let is_over = details.task.state == TaskState::Completed;
+    let failure = details.task.failure.as_ref().map(ToString::to_string).unwrap_or_default();
     let exit_code = details
         .attempts
         .last()
         .and_then(|last| last.exit_code)
-        .filter(|_| failure.starts_with("FailureExitCode"));
+        .filter(|_| details.task.failure_code() == "FailureExitCode");
     let retryable = Retryable::for_job(request, job);
     let later_run = find_later_run(request, job, task);
     let can_repeat = is_over && !failure.is_empty() && later_run.is_none();
@@ -201,7 +201,7 @@ fn render_head(
         }
         @if let Some(code) = exit_code { p.warning { "The task ended with exit code " (code) "." } }
         @else if !failure.is_empty() {
-            p.warning { (format::sentence(&redaction.redact(failure))) }
+            p.warning { (format::sentence(&redaction.redact(&failure))) }
         }
         @if let Some(reason) = &details.waits_because {
             @let reason = &job_labels::reword(request, reason);

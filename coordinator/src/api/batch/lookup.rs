@@ -582,7 +582,7 @@ pub fn schedules(
     ))
 }
 
-fn task_view(cluster: &Cluster, job: &JobRecord, record: &TaskRecord) -> BatchTaskView {
+pub(crate) fn task_view(cluster: &Cluster, job: &JobRecord, record: &TaskRecord) -> BatchTaskView {
     BatchTaskView {
         job: job.id.clone(),
         record: TaskRecord { slots: cluster.required_slots(record), ..record.clone() },
@@ -604,7 +604,7 @@ fn container_id(cluster: &Cluster, attempt: AttemptRef) -> Option<String> {
 
 /// The node where the task's latest attempt runs or ran; `None` if the task never started, even if
 /// it was assigned to a node.
-fn task_last_node(cluster: &Cluster, record: &TaskRecord) -> Option<LastNode> {
+pub(crate) fn task_last_node(cluster: &Cluster, record: &TaskRecord) -> Option<LastNode> {
     record.started?;
     last_node(cluster, record.last_node?)
 }

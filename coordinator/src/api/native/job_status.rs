@@ -7,6 +7,8 @@ pub mod inspect;
 pub mod job_names;
 pub mod job_overview;
 pub mod job_search;
+pub mod job_views;
 pub mod jobs;
 pub mod queue;
 pub mod queue_position;
+pub mod released_routes;

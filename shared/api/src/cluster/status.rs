@@ -3,7 +3,7 @@
 use crate::cluster::members::{Drain, LoadSummary};
 use crate::cluster::remotes::RemoteStatus;
 use crate::cluster::upgrade::{SupportedVersionRange, UpgradeStatus};
-use crate::job_status::jobs::JobSummary;
+use crate::job_status::released_shapes::JobSummary;
 use crate::routes;
 use crate::states::{MemberState, Reported};
 use lote_types::model::{AllocationState, MemberRole, PoolState};

@@ -1,8 +1,6 @@
-//! Retries of a job's tasks, and the runs of a job that has retries.
+//! Retries of a job's tasks.
 
 use crate::job_control::change_resources::TaskNeeds;
-use crate::states::Reported;
-use lote_types::model::JobState;
 use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::process::FileSums;
 use lote_types::spec::table_row::TableVersion;
@@ -146,41 +144,5 @@ impl RetryResponse {
             .iter()
             .map(|(job, reason)| format!("job `{job}` is still skipped. {reason}"));
         waiting.chain(skipped).chain(self.warnings.clone()).collect()
-    }
-}
-
-/// A job with its retries; the answer of `/lote/jobs/{job}/runs`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct JobRuns {
-    /// The ids of the retries, the oldest first.
-    pub retries: Vec<String>,
-    /// The run that represents the job: the latest unfinished run, or the latest run if all have
-    /// ended.
-    pub current: String,
-    /// The state of the job as a whole, as the Azure Batch API names it.
-    pub state: Reported<JobState>,
-    /// Why the job as a whole ended, as the Azure Batch API names it.
-    pub terminate_reason: Option<String>,
-    /// The number of tasks whose latest run is waiting to start.
-    pub active: u64,
-    /// The number of tasks whose latest run is in progress.
-    pub running: u64,
-    /// The number of tasks whose latest run succeeded.
-    pub succeeded: u64,
-    /// The number of tasks whose latest run failed.
-    pub failed: u64,
-}
-
-impl JobRuns {
-    /// The ids of `job` and of its retries, the oldest first.
-    pub fn ids<'a>(&'a self, job: &'a str) -> impl Iterator<Item = &'a str> {
-        [job].into_iter().chain(self.retries.iter().map(String::as_str))
-    }
-
-    /// Whether a later run represents the job. If all runs have ended, the cluster refuses a change
-    /// of the current one, and says why.
-    pub fn is_earlier(&self, run: &str) -> bool {
-        !self.retries.is_empty() && run != self.current
     }
 }

@@ -1,52 +1,58 @@
-//! The answers of `/lote/inspect` for a job and a task. Times are in RFC 3339.
+//! The answers of `/lote/inspect` for a job and a task: the view, and what explains it.
 
-use crate::job_status::jobs::{JobSummary, ReportedTaskCounts};
-use crate::states::Reported;
-use crate::task_details::task_table::TaskStatus;
-use lote_types::model::{
-    BYTES_FROM_WORKERS_PROPERTY, JobState, RemoteChoice, TaskState, TransferTimes,
-};
+use crate::job_status::job_views::JobView;
+use crate::states::{Reported, deserialize_if_known};
+use crate::task_details::task_views::TaskView;
+use lote_types::model::{BYTES_FROM_WORKERS_PROPERTY, JobState, RemoteChoice, TransferTimes};
 use lote_types::protocol::results_delivery::ResultsReport;
 use lote_types::spec::StartConditions;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// One run of a job, without its retries.
+/// A job with what it waits for, and what waits for it. Each run has its own dependencies, so the
+/// fields besides `job` and `retry_waits` describe the run that the request names.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct JobDetails {
-    pub job: String,
-    pub number: u32,
-    pub state: Reported<JobState>,
-    pub pool: String,
+pub struct JobInspection {
+    pub job: JobView,
+    pub waits: RunWaits,
+    /// Set if the job's current run is a retry.
+    pub retry_waits: Option<RunWaits>,
     /// The remotes on which the job may run.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub remotes: Option<RemoteChoice>,
-    pub priority: i16,
-    #[serde(flatten)]
-    pub counts: ReportedTaskCounts,
-    pub waiting: Vec<WaitingTaskGroup>,
     /// The unfinished jobs that this job waits for.
     pub awaits: Vec<String>,
     /// The unfinished jobs whose waiting tasks would not run if this job were deleted.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub needed_by: Vec<String>,
     /// The job's start conditions. `None` if this build does not know one of them.
     #[serde(deserialize_with = "deserialize_if_known")]
     pub start: Option<StartConditions>,
     /// The ended jobs that caused this job to be skipped, because they did not meet its
     /// dependencies.
-    pub skipped_by: Option<Vec<JobSummary>>,
+    pub skipped_by: Option<Vec<JobView>>,
     /// The jobs of `--after JOB:each`. Unlike `start`, this remains when the job has ended.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paired_jobs: Vec<String>,
-    pub with_retries: Option<JobSummary>,
-    /// A sentence about the job's place in the fair-share order.
-    pub turn: Option<String>,
     /// What happened to the job's files in a snapshot. Set only if the caller may read the job.
-    #[serde(deserialize_with = "deserialize_if_known", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "deserialize_if_known")]
     pub results: Option<ResultsReport>,
+    /// The names of the variables that all tasks get. Set only if the caller may read the job.
+    pub variables: Vec<String>,
+}
+
+impl JobInspection {
+    /// Why the tasks of the job's current run wait.
+    pub fn current_waits(&self) -> &RunWaits {
+        self.retry_waits.as_ref().unwrap_or(&self.waits)
+    }
+}
+
+/// Why the tasks of one run wait.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RunWaits {
+    pub groups: Vec<WaitingTaskGroup>,
+    /// A sentence about the run's place in the fair-share order.
+    pub turn: Option<String>,
 }
 
 /// Tasks that wait for the same reason.
@@ -61,42 +67,34 @@ pub struct WaitingTaskGroup {
     pub for_ever: Option<String>,
 }
 
-/// Why a task waits, and how its attempts ended.
+/// A task with the reason why it waits, and how its attempts ended.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct TaskDetails {
-    pub job: String,
+pub struct TaskInspection {
+    pub task: TaskView,
+    /// The state of the task's run.
     pub job_state: Reported<JobState>,
     pub pool: String,
-    pub task: String,
-    pub state: Reported<TaskState>,
-    #[serde(deserialize_with = "deserialize_if_known")]
-    pub standing: Option<TaskStatus>,
     /// Whether the task still counts as running, but has given up its slots to store its results.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_storing: bool,
     pub waits_because: Option<String>,
     pub waits_for_ever: Option<String>,
     pub required_slots: u16,
-    pub created: String,
-    pub state_changed: String,
-    /// Whether the task's process has ended. Early releases do not report it.
-    pub end_confirmed: Option<bool>,
+    pub created: u64,
+    pub state_changed: u64,
+    /// How often the task has started again after a failure of its own.
     pub retries: u32,
+    /// Azure's `requeueCount`.
     pub requeues: u32,
-    pub restarts: u32,
-    pub restarted_because: Option<String>,
-    /// The warm task that ran this task's call, and so has its output.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ran_in: Option<String>,
-    /// Why the task failed. Hidden from callers who may not read the job.
-    pub failure: Option<String>,
+    /// The names of the task's own variables. Set only if the caller may read the job.
+    pub variables: Vec<String>,
     pub attempts: Vec<AttemptDetails>,
     /// The total number of attempts, including those that are not listed in `attempts`.
     pub attempts_given: u32,
     pub input: Option<LargeInput>,
 }
 
+/// One attempt of a task. Its times are in RFC 3339.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AttemptDetails {
@@ -141,11 +139,4 @@ pub struct LargeInput {
 pub struct HeldInput {
     pub node: String,
     pub bytes: u64,
-}
-
-/// Deserialises a value, or returns `None` if only a later build can parse it.
-fn deserialize_if_known<'de, D: Deserializer<'de>, T: DeserializeOwned>(
-    deserializer: D,
-) -> Result<Option<T>, D::Error> {
-    Ok(T::deserialize(Value::deserialize(deserializer)?).ok())
 }

@@ -1,21 +1,17 @@
 //! Finds jobs by the words that users type: an id, a name, or a part of either.
 
-use crate::job_status::jobs::JobSummary;
-use crate::routes;
+use crate::job_status::job_views::JobView;
 use lote_types::model::JobLabel;
 use serde::{Deserialize, Serialize};
-
-/// Takes a `GET` with the parameter `word`, and returns [`JobMatches`].
-pub const PATH: &str = routes::MATCH_JOB_NAME.declaration.path;
 
 /// The jobs that a word may stand for.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct JobMatches {
+pub struct JobMatches<J = JobView> {
     /// The job whose id is the word. It may belong to any user.
-    pub by_id: Option<JobSummary>,
+    pub by_id: Option<J>,
     /// If no job has that id, some of the caller's own jobs with that name, the newest first.
-    pub by_name: Vec<JobSummary>,
+    pub by_name: Vec<J>,
     /// Whether more of the caller's jobs have the name.
     pub has_more: bool,
 }

@@ -1,6 +1,5 @@
-//! The facts by which a person recognises a job: the answer of [`path`], and a part of job lists.
+//! The facts by which a person recognises a job: the part of its view that is read from disk.
 
-use crate::routes;
 use lote_types::format::{age, duration};
 use lote_types::model::Resources;
 use serde::{Deserialize, Serialize};
@@ -9,13 +8,7 @@ use std::fmt;
 /// Maximum number of machines that a text names.
 const NAMED_MACHINES_MAX: usize = 2;
 
-/// `job` is the URL-encoded job id.
-pub fn path(job: &str) -> String {
-    routes::JOB_OVERVIEW.path_with([job])
-}
-
-/// A job together with its retries. Only a caller who may read the job gets its command, folder and
-/// last error.
+/// Only a caller who may read the job gets its command, folder and last error.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobOverview {

@@ -1,13 +1,15 @@
-//! Jobs and tasks as coordinators show them. Times are in milliseconds since 1970.
+//! The view of a job, with its runs joined. Times are in milliseconds since 1970.
 //!
 //! Later builds may add fields. A reader ignores unknown fields, and uses defaults for missing
 //! fields.
 
 use crate::job_status::job_filter::JobCursor;
-use lote_types::model::{HostChoice, JobState, Ranks, Resources, RestartCause, TaskState};
-use lote_types::protocol::results_delivery::ResultsReport;
+use crate::job_status::job_overview::JobOverview;
+use crate::job_status::jobs::{QueuePosition, ReportedTaskCounts};
+use crate::states::Reported;
+use crate::task_details::task_views::TaskView;
+use lote_types::model::{HostChoice, JobLabel, JobState, Ranks};
 use lote_types::spec::StartConditions;
-use lote_types::spec::slurm::steps::ReportedSteps;
 use lote_types::spec::slurm::{SlurmArray, SlurmJobOptions};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -80,6 +82,11 @@ impl JobList {
     }
 }
 
+/// A job together with its retries: it has the state and settings of its current run, and counts
+/// each task by its latest run. A retry that is asked for by its own id is a job of one run.
+///
+/// Every answer has the first group of fields. The others cost more, so each is filled in only by
+/// the routes that its comment names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobView {
@@ -88,15 +95,54 @@ pub struct JobView {
     /// The job's name. Falls back to the id if the job has no name or the caller may not read the
     /// job.
     pub name: String,
+    /// How messages call the job. A retry has the label of the job that it is a part of.
+    pub label: JobLabel,
+    /// Whether the job is a part of another one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_retry: bool,
+    /// Whether `--notify` made this job. Set only if the caller may read the job.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_notification: bool,
     /// The person who owns the job; `None` if the account itself owns it.
     pub owner: Option<String>,
     pub pool: String,
-    #[serde(with = "JobStateName")]
-    pub state: JobState,
-    pub standing: JobStatus,
     pub priority: i64,
+    /// The state as the Azure Batch API names it.
+    pub state: Reported<JobState>,
+    pub standing: Reported<JobStatus>,
+    /// Why the job ended, as the Azure Batch API names it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub terminate_reason: Option<String>,
+    /// The unfinished jobs that this job waits for: `align`, `align and 3 more`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<String>,
+    /// Like `waits_for`, with a label in place of the id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for_label: Option<String>,
+    /// Whether results of the job are held up on their way to the submitter's folder.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub results_wait: bool,
+    /// Whether tasks of the job run, while a hold keeps the others from starting.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_rest_held: bool,
     pub created: u64,
     pub ended: Option<u64>,
+    pub active: u64,
+    pub running: u64,
+    pub succeeded: u64,
+    pub failed: u64,
+
+    /// The job and its retries, the oldest first. Set by the routes for a single job.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<RunView>,
+    /// Set by the list of the newest jobs, if the job waits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<QueuePosition>,
+    /// Set if the request has `overview=true`, because it is read from disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overview: Option<Box<JobOverview>>,
+
+    // The remaining fields are set by a `JobQuery`, which is how Slurm's commands ask.
     pub max_parallel_tasks: i64,
     pub cores: u32,
     #[serde(rename = "memoryMiB")]
@@ -146,10 +192,6 @@ pub struct JobView {
     /// The task indexes and Slurm job ids of an `sbatch` array. Visible to every caller.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub array: Option<SlurmArray>,
-    pub active: u64,
-    pub running: u64,
-    pub succeeded: u64,
-    pub failed: u64,
     /// The tasks that have started, were ended, or have an id that is not a number.
     pub tasks: Vec<TaskView>,
     pub waiting: Vec<WaitingTasks>,
@@ -160,59 +202,109 @@ pub struct JobView {
     pub omitted: u64,
 }
 
+impl JobView {
+    /// The job's number, in the type that the cluster gives it.
+    pub fn key(&self) -> u32 {
+        u32::try_from(self.number).unwrap_or(u32::MAX)
+    }
+
+    pub fn counts(&self) -> ReportedTaskCounts {
+        let JobView { active, running, succeeded, failed, .. } = *self;
+        ReportedTaskCounts { active, running, succeeded, failed }
+    }
+
+    /// The job's status. One that only a later build knows counts as waiting.
+    pub fn status(&self) -> JobStatus {
+        self.standing.known().unwrap_or_default()
+    }
+
+    /// The job's status as text output names it.
+    pub fn status_name(&self) -> &str {
+        match &self.standing {
+            Reported::Known(status) => status.word(),
+            Reported::Other(name) => name,
+        }
+    }
+
+    /// Like [`JobView::status_name`], but a job does not look simply done while its results are
+    /// held up, or simply running while its other tasks are held.
+    pub fn status_text(&self) -> String {
+        if self.results_wait {
+            format!("{}, results wait", self.status_name())
+        } else if self.is_rest_held {
+            format!("{}, rest held", self.status_name())
+        } else {
+            self.status_name().to_owned()
+        }
+    }
+
+    /// Like [`JobView::status_text`], but in fuller words, for output that no script reads.
+    pub fn status_description(&self) -> String {
+        if self.results_wait {
+            format!("{}, results not copied back yet", self.status_name())
+        } else if self.is_rest_held {
+            format!("{}, remaining tasks held", self.status_name())
+        } else {
+            self.status_name().to_owned()
+        }
+    }
+
+    /// Whether the job starts no more tasks, so that those that have not run do not wait either.
+    pub fn is_over(&self) -> bool {
+        is_over(&self.state)
+    }
+
+    /// The run that has the job's own id.
+    pub fn first_run(&self) -> Option<&RunView> {
+        self.runs.first()
+    }
+
+    /// The run that represents the job: the latest unfinished run, or the latest run if all have
+    /// ended.
+    pub fn current_run(&self) -> Option<&RunView> {
+        self.runs.iter().find(|run| run.is_current)
+    }
+
+    pub fn current_run_id(&self) -> &str {
+        self.current_run().map_or(&self.id, |run| &run.id)
+    }
+
+    /// The ids of the retries, the oldest first.
+    pub fn retry_ids(&self) -> Vec<String> {
+        self.runs.iter().skip(1).map(|run| run.id.clone()).collect()
+    }
+}
+
+/// One run of a job, by itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct TaskView {
-    /// The task's id.
-    pub task: String,
-    #[serde(with = "TaskStateName")]
-    pub state: TaskState,
-    /// Whether the task was told to end, but its processes are not gone yet.
-    pub is_ending: bool,
-    /// Why the task failed; `None` if it has not failed.
-    pub result: Option<FailureCause>,
-    /// Whether the task ended for good to make room for another job.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_preempted: bool,
-    pub exit_code: Option<i32>,
-    pub host: Option<String>,
-    /// All hosts of a multi-node task.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub hosts: Vec<String>,
-    /// The task's resources on each of `hosts`, if its ranks were divided among them.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub parts: Vec<Resources>,
-    /// The number of cores, if the task uses its machines exclusively.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cores: Option<u32>,
-    /// The id of the retry in which the task ran last.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub retry: Option<String>,
-    pub started: Option<u64>,
+pub struct RunView {
+    pub id: String,
+    /// See [`JobView::current_run`].
+    pub is_current: bool,
+    pub state: Reported<JobState>,
+    pub pool: String,
+    pub priority: i16,
+    pub created: u64,
     pub ended: Option<u64>,
-    /// How often the task has started again, for any reason.
-    pub requeues: u32,
-    /// Why the previous run ended.
+    /// Includes the tasks that a later run has superseded.
+    pub counts: ReportedTaskCounts,
+    /// How often a failed task starts again by itself; -1 means without a limit.
+    pub task_retries_max: i64,
+    /// The container with the files that were sent with the run, if the caller may read the run.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub restart_cause: Option<RestartCause>,
-    /// The task's peak memory. Set only if the query asks for usage.
-    #[serde(rename = "peakMiB")]
-    pub peak_mib: Option<u64>,
-    /// The task's processor time. Set only if the query asks for usage.
-    pub cpu_ms: Option<u64>,
-    /// The part of `cpu_ms` that was spent in the kernel. Set only if the query asks for usage.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub kernel_ms: Option<u64>,
-    /// The signal that ended the task's main process. Set only if the query asks for usage.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub signal: Option<u8>,
-    /// The `srun` steps of an ended task. Set only if the query asks for usage and the caller may
-    /// read the job.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub steps: Option<ReportedSteps>,
-    /// What happened to the task's files in a snapshot. Set only if the caller may read the job.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub results: Option<Box<ResultsReport>>,
+    pub sent_files: Option<String>,
+}
+
+impl RunView {
+    /// See [`JobView::is_over`].
+    pub fn is_over(&self) -> bool {
+        is_over(&self.state)
+    }
+}
+
+fn is_over(state: &Reported<JobState>) -> bool {
+    matches!(state.known(), Some(JobState::Terminating | JobState::Completed | JobState::Deleting))
 }
 
 /// Tasks with consecutive numbers that wait for the same reason.
@@ -259,24 +351,6 @@ pub enum WaitDetail {
     /// A detail from a later build.
     #[serde(other)]
     Other,
-}
-
-/// The reason why a task failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum FailureCause {
-    Memory,
-    WallClock,
-    /// A user or a program ended the task.
-    Ended,
-    /// The task lost its host too often. One loss is enough if the task must not run twice.
-    Host,
-    /// The task's process did not start.
-    Start,
-    /// The task exited with a non-zero code. An unknown cause from a later build is also read as
-    /// this variant.
-    #[serde(other)]
-    ExitCode,
 }
 
 /// A job's status as users see it, in one word.
@@ -363,28 +437,6 @@ impl FromStr for JobStatus {
     }
 }
 
-/// The names of [`JobState`] in answers, which differ from those in the stored state.
-#[derive(Serialize, Deserialize)]
-#[serde(remote = "JobState", rename_all = "camelCase")]
-enum JobStateName {
-    Active,
-    Disabling,
-    Disabled,
-    Enabling,
-    Terminating,
-    Completed,
-    Deleting,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(remote = "TaskState", rename_all = "camelCase")]
-enum TaskStateName {
-    Active,
-    Preparing,
-    Running,
-    Completed,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -392,7 +444,7 @@ mod tests {
     fn job(number: u64, task: &str, waiting: (u64, u64)) -> JobView {
         let waiting =
             vec![WaitingTasks { first: waiting.0, last: waiting.1, why: WaitCause::Held }];
-        let tasks = vec![TaskView { task: task.to_owned(), ..TaskView::default() }];
+        let tasks = vec![TaskView { id: task.to_owned(), ..TaskView::default() }];
         JobView { number, tasks, waiting, omitted: 1, ..JobView::default() }
     }
 
@@ -406,7 +458,7 @@ mod tests {
         let jobs = vec![job(4, "c", (2, 9)), job(9, "d", (5, 5))];
         list.add(JobPage { jobs, continues: true, ..JobPage::default() });
         let told = |job: JobView| {
-            let tasks: String = job.tasks.iter().map(|task| task.task.as_str()).collect();
+            let tasks: String = job.tasks.iter().map(|task| task.id.as_str()).collect();
             let ranges: Vec<_> =
                 job.waiting.iter().map(|range| (range.first, range.last)).collect();
             format!("{} {tasks} {ranges:?} {}", job.number, job.omitted)

@@ -1,9 +1,7 @@
-//! Job lists, failure groups and the retention of jobs. Times are in RFC 3339.
+//! Job lists, failure groups and the retention of jobs.
 
-use crate::job_status::job_overview::JobOverview;
-use crate::job_status::job_views::JobStatus;
-use crate::states::Reported;
-use lote_types::model::{EndCause, JobLabel, JobState};
+use crate::job_status::job_views::{JobStatus, JobView};
+use lote_types::model::{EndCause, JobState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -14,94 +12,28 @@ pub struct ReleasedJobs {
     pub released: Vec<String>,
 }
 
-/// The answer of `/lote/inspect/jobs`.
+/// The answer of [`crate::routes::NEWEST_JOBS`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct NewestJobs {
-    pub jobs: Vec<JobSummary>,
+pub struct NewestJobs<J = JobView> {
+    pub jobs: Vec<J>,
     /// The number of matching jobs that are left out.
     pub more: u64,
 }
 
-/// A job together with its retries.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct JobSummary {
-    pub job: String,
-    pub number: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub label: Option<JobLabel>,
-    pub is_retry: bool,
-    pub owner: Option<String>,
-    /// The state in the Azure Batch API.
-    pub state: Reported<JobState>,
-    /// Early releases do not send it.
-    pub standing: Option<Reported<JobStatus>>,
-    pub waits_for: Option<String>,
-    /// Like `waits_for`, with a label in place of the id.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub waits_for_label: Option<String>,
-    /// Whether results of the job are held up on their way to the submitter's folder.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub results_wait: bool,
-    /// Whether tasks of the job run, while a hold keeps the others from starting.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_rest_held: bool,
-    pub pool: String,
-    /// The job's task counts; `None` if the CLI could not fetch them from a coordinator of an early
-    /// release.
-    #[serde(flatten)]
-    pub counts: Option<ReportedTaskCounts>,
-    pub created: Option<String>,
-    pub ended: Option<String>,
-    #[serde(flatten)]
-    pub queue: Option<QueuePosition>,
-    /// Set if the list was asked for with `overview=true`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub overview: Option<Box<JobOverview>>,
-}
-
-impl JobSummary {
-    /// Like [`JobSummary::status_name`], but a job does not look simply done while its results are
-    /// held up, or simply running while its other tasks are held.
-    pub fn status_text(&self) -> String {
-        if self.results_wait {
-            format!("{}, results wait", self.status_name())
-        } else if self.is_rest_held {
-            format!("{}, rest held", self.status_name())
-        } else {
-            self.status_name().to_owned()
-        }
-    }
-
-    /// Like [`JobSummary::status_text`], but in fuller words, for output that no script reads.
-    pub fn status_description(&self) -> String {
-        if self.results_wait {
-            format!("{}, results not copied back yet", self.status_name())
-        } else if self.is_rest_held {
-            format!("{}, remaining tasks held", self.status_name())
-        } else {
-            self.status_name().to_owned()
-        }
-    }
-
-    /// The job's status as text output names it.
-    pub fn status_name(&self) -> &str {
-        match &self.standing {
-            Some(Reported::Known(status)) => status.word(),
-            Some(Reported::Other(name)) => name,
-            None => self.state.as_str(),
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReportedTaskCounts {
     pub active: u64,
     pub running: u64,
     pub succeeded: u64,
     pub failed: u64,
+}
+
+impl ReportedTaskCounts {
+    pub fn total(&self) -> u64 {
+        self.active + self.running + self.succeeded + self.failed
+    }
 }
 
 /// One job's queue position and estimated wait.
@@ -154,7 +86,7 @@ pub struct FailureSummary {
     pub machine: Option<String>,
     /// The ids of the first tasks.
     pub tasks: Vec<String>,
-    /// The display names of `tasks`. The CLI fills in this field.
+    /// The display names of `tasks`, by their ids. Only the largest groups have them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub names: Option<BTreeMap<String, String>>,
 }

@@ -33,7 +33,7 @@ use crate::file_storage::storage::{LinkRequest, SetCopiesRequest, SignedLink, St
 use crate::file_storage::submitter_folder::{FolderProbe, FolderProbeResults, FolderResults};
 use crate::job_control::change_resources::{ChangedNeeds, NeedsChange};
 use crate::job_control::job_cleanup::{CleanRequest, CleanResponse};
-use crate::job_control::retry::{JobRuns, RetryRequest, RetryResponse};
+use crate::job_control::retry::{RetryRequest, RetryResponse};
 use crate::job_control::schedule::{ScheduleReceipt, ScheduleSubmission};
 use crate::job_control::slurm_options::SlurmOptionChange;
 use crate::job_control::submission::{
@@ -41,15 +41,16 @@ use crate::job_control::submission::{
 };
 use crate::job_control::task_ranges::TaskRanges;
 use crate::job_status::events::{AuditEntries, EventPage};
-use crate::job_status::inspect_job_and_task::{JobDetails, TaskDetails};
+use crate::job_status::inspect_job_and_task::{JobInspection, TaskInspection};
 use crate::job_status::job_filter::{CancelRequest, CancelResponse};
 use crate::job_status::job_names::JobMatches;
 use crate::job_status::job_overview::JobOverview;
-use crate::job_status::job_views::JobPage;
+use crate::job_status::job_views::{JobPage, JobView};
 use crate::job_status::jobs::{
     ArrayProgress, FailedTasks, FailureGroupList, JobRetention, NewestJobs, ReleasedJobs,
     RetentionBody,
 };
+use crate::job_status::released_shapes::{JobDetails, JobRuns, JobSummary, TaskDetails, TaskRow};
 use crate::stored_jobs::aside::{AsideReport, MoveRequest};
 use crate::stored_jobs::plan::{PlanRequest, SubmissionPlan};
 use crate::stored_jobs::provenance::Provenance;
@@ -62,7 +63,7 @@ use crate::task_details::python_calls::{CallStates, LoanRequest, Loans};
 use crate::task_details::resource_usage::{JobUse, MachineUse};
 use crate::task_details::running_tasks::{SignalRequest, SignalResponse};
 use crate::task_details::task_history::{JobHistory, TaskAttempt};
-use crate::task_details::task_table::TaskPage;
+use crate::task_details::task_views::{TaskPage, TaskView};
 use crate::task_details::task_waits::{WaitReport, WaitVerdict};
 use lote_types::model::files::result_stamp::Fingerprint;
 use lote_types::protocol::folder::Delivery;
@@ -223,12 +224,11 @@ routes! {
     SET_RETENTION: Post "/lote/retention", RetentionBody => Value, Once;
 
     // Finding jobs, and why they wait or fail.
-    NEWEST_JOBS: Get "/lote/inspect/jobs", () => NewestJobs, Repeatable;
-    INSPECT_JOB: Get "/lote/inspect/jobs/{job}", () => JobDetails, Repeatable;
+    NEWEST_JOBS: Get "/lote/jobs", () => NewestJobs, Repeatable;
+    JOB_VIEW: Get "/lote/jobs/{job}", () => JobView, Repeatable;
+    INSPECT_JOB: Get "/lote/inspect/jobs/{job}/view", () => JobInspection, Repeatable;
     LIST_JOBS: Get "/lote/queue/jobs", () => JobPage, Repeatable;
-    MATCH_JOB_NAME: Get "/lote/job-names", () => JobMatches, Repeatable;
-    JOB_OVERVIEW: Get "/lote/jobs/{job}/overview", () => JobOverview, Repeatable;
-    JOB_RUNS: Get "/lote/jobs/{job}/runs", () => JobRuns, Repeatable;
+    MATCH_JOB_NAME: Get "/lote/job-matches", () => JobMatches, Repeatable;
     JOB_SCRIPT: Get "/lote/jobs/{job}/script", () => String, Repeatable;
     ARRAY_PROGRESS: Get "/lote/jobs/{job}/array", () => ArrayProgress, Repeatable;
     FAILURE_GROUPS: Get "/lote/jobs/{job}/failures", () => FailureGroupList, Repeatable;
@@ -236,8 +236,9 @@ routes! {
     EVENTS: Get "/lote/events", () => EventPage, Repeatable;
 
     // Single tasks, their attempts, and access to running ones.
-    TASK_TABLE: Get "/lote/jobs/{job}/table", () => TaskPage, Repeatable;
-    INSPECT_TASK: Get "/lote/inspect/tasks/{job}/{task}", () => TaskDetails, Repeatable;
+    LIST_TASKS: Get "/lote/jobs/{job}/tasks", () => TaskPage, Repeatable;
+    TASK_VIEW: Get "/lote/jobs/{job}/tasks/{task}", () => TaskView, Repeatable;
+    INSPECT_TASK: Get "/lote/inspect/tasks/{job}/{task}/view", () => TaskInspection, Repeatable;
     JOB_USAGE: Get "/lote/jobs/{job}/use", () => JobUse, Repeatable;
     TASK_USAGE: Get "/lote/jobs/{job}/tasks/{task}/use", () => Vec<MachineUse>, Repeatable;
     JOB_HISTORY: Get "/lote/jobs/{job}/history", () => JobHistory, Repeatable;
@@ -255,4 +256,13 @@ routes! {
     /// The port on which an attempt of a Python call listens; `null` until it does.
     CALL_PORT: Get "/lote/jobs/{job}/tasks/{task}/call-ports/{attempt}",
         () => Option<u16>, Repeatable;
+
+    // Projections of the views, for the commands of version 19. This build calls none of them.
+    RELEASED_JOBS: Get "/lote/inspect/jobs", () => NewestJobs<JobSummary>, Repeatable;
+    RELEASED_JOB: Get "/lote/inspect/jobs/{job}", () => JobDetails, Repeatable;
+    RELEASED_NAMES: Get "/lote/job-names", () => JobMatches<JobSummary>, Repeatable;
+    RELEASED_OVERVIEW: Get "/lote/jobs/{job}/overview", () => JobOverview, Repeatable;
+    RELEASED_RUNS: Get "/lote/jobs/{job}/runs", () => JobRuns, Repeatable;
+    RELEASED_TASKS: Get "/lote/jobs/{job}/table", () => TaskPage<TaskRow>, Repeatable;
+    RELEASED_TASK: Get "/lote/inspect/tasks/{job}/{task}", () => TaskDetails, Repeatable;
 }

@@ -4,7 +4,7 @@ use super::results::{ResultIndex, TaskResults};
 use super::state::LatestRun;
 use super::task_values;
 use crate::job_control::submission::{ResumeTarget, Submission, SubmissionTasks};
-use crate::task_details::task_table::{TaskRow, TaskStatus};
+use crate::task_details::task_views::{TaskStatus, TaskView};
 use lote_types::model::files::result_stamp::{Digest, Fingerprint};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +64,7 @@ pub struct JobEvidence<'a> {
     pub fingerprints: &'a [Option<Fingerprint>],
     pub results: &'a ResultIndex,
     /// The job's tasks; empty if the job does not exist.
-    pub tasks: &'a [TaskRow],
+    pub tasks: &'a [TaskView],
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +82,7 @@ impl ResumePlan {
         submission: &Submission,
         evidence: JobEvidence<'_>,
     ) -> Result<ResumePlan, ResumeRefusal> {
-        let refuse = |row: &TaskRow, change| ResumeRefusal::OpenTask {
+        let refuse = |row: &TaskView, change| ResumeRefusal::OpenTask {
             job: submission.id.clone(),
             task: row.id.clone(),
             input: row.input_or_id().to_owned(),
@@ -94,9 +94,9 @@ impl ResumePlan {
             return Err(refuse(row, "this submission does not have it"));
         }
 
-        let rows: BTreeMap<Digest, &TaskRow> =
+        let rows: BTreeMap<Digest, &TaskView> =
             evidence.tasks.iter().filter_map(|row| Some((row.value?, row))).collect();
-        let number_of = |row: &TaskRow| row.id.parse::<u64>().ok();
+        let number_of = |row: &TaskView| row.id.parse::<u64>().ok();
         let mut last_id = evidence.tasks.iter().filter_map(number_of).max().unwrap_or(0);
         let stores_results = submission.store.is_some();
 
@@ -156,26 +156,26 @@ impl ResumePlan {
 
 /// The unsuccessful tasks whose values the submission no longer has. They are deleted, because they
 /// would keep the job from ever succeeding.
-pub fn abandoned_tasks<'a>(submission: &Submission, tasks: &'a [TaskRow]) -> Vec<&'a TaskRow> {
+pub fn abandoned_tasks<'a>(submission: &Submission, tasks: &'a [TaskView]) -> Vec<&'a TaskView> {
     dropped_tasks(submission, tasks).filter(|row| is_unsuccessful(row)).collect()
 }
 
 fn dropped_tasks<'a>(
     submission: &Submission,
-    tasks: &'a [TaskRow],
-) -> impl Iterator<Item = &'a TaskRow> + use<'a> {
+    tasks: &'a [TaskView],
+) -> impl Iterator<Item = &'a TaskView> + use<'a> {
     let values: BTreeSet<Digest> = task_values(&submission.tasks).into_iter().collect();
     tasks.iter().filter(move |row| row.value.is_some_and(|value| !values.contains(&value)))
 }
 
-fn is_unsuccessful(row: &TaskRow) -> bool {
+fn is_unsuccessful(row: &TaskView) -> bool {
     matches!(row.status, TaskStatus::Failed | TaskStatus::NotRun)
 }
 
 /// Returns why a task that is neither waiting nor running has to run, if it has to.
 fn find_reason(
     today: Option<Fingerprint>,
-    row: Option<&TaskRow>,
+    row: Option<&TaskView>,
     results: Option<&TaskResults>,
     stores_results: bool,
 ) -> Result<Option<RunReason>, ResumeRefusal> {
@@ -235,20 +235,20 @@ mod tests {
         ResultFile { name: value.to_owned(), bytes: 1, serial: run, stamp, reads: None }
     }
 
-    fn task(id: u64, value: &str, status: TaskStatus) -> TaskRow {
-        TaskRow {
+    fn task(id: u64, value: &str, status: TaskStatus) -> TaskView {
+        TaskView {
             id: id.to_string(),
             status,
             value: Some(Digest::of([value])),
             fingerprint: status.is_open().then_some(TODAY),
-            ..TaskRow::default()
+            ..TaskView::default()
         }
     }
 
     fn decide(
         values: &[&str],
         files: Vec<ResultFile>,
-        tasks: &[TaskRow],
+        tasks: &[TaskView],
     ) -> Result<ResumePlan, ResumeRefusal> {
         let mut results = ResultIndex::default();
         results.extend(files);
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn outdated_open_tasks_and_overwritten_packages_are_refused() {
         let is_open_task = |plan| matches!(plan, Err(ResumeRefusal::OpenTask { .. }));
-        let changed = TaskRow { fingerprint: None, ..task(1, "a", TaskStatus::Running) };
+        let changed = TaskView { fingerprint: None, ..task(1, "a", TaskStatus::Running) };
         assert!(is_open_task(decide(&["a"], vec![], &[changed])));
         assert!(is_open_task(decide(&["a"], vec![], &[task(1, "b", TaskStatus::Waiting)])));
 

@@ -5,7 +5,7 @@ use super::results::ResultIndex;
 use super::resume::{JobEvidence, ResumePlan, ResumeRefusal, abandoned_tasks};
 use super::{StampsPage, StampsRequest, task_values};
 use crate::job_control::submission::Submission;
-use crate::task_details::task_table::TaskRow;
+use crate::task_details::task_views::TaskView;
 use lote_types::model::files::result_stamp::{Digest, Fingerprint};
 use std::collections::BTreeSet;
 
@@ -32,10 +32,10 @@ pub trait StoredJobCluster {
         &self,
         job: &str,
         only_unless_successful: bool,
-    ) -> Result<Vec<TaskRow>, Self::Error>;
+    ) -> Result<Vec<TaskView>, Self::Error>;
 
     /// `tasks` is not empty.
-    async fn delete_tasks(&self, tasks: &[&TaskRow]) -> Result<(), Self::Error>;
+    async fn delete_tasks(&self, tasks: &[&TaskView]) -> Result<(), Self::Error>;
 }
 
 /// Reads the job's results, and records in the submission how many values it has, and which results

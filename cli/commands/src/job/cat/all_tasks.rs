@@ -3,9 +3,9 @@
 use super::{CatArguments, TaskOutputSource};
 use anyhow::{bail, ensure};
 use futures::{StreamExt, stream};
-use lote_api::task_details::task_table::{TaskRow, TaskStatus};
+use lote_api::task_details::task_views::{TaskStatus, TaskView};
 use lote_client::Client;
-use lote_client::jobs::latest_runs;
+use lote_client::jobs::views;
 use lote_client::reporting::api_error;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
@@ -21,7 +21,7 @@ const PREFETCH_BYTES_MAX: usize = 64 * 1_024;
 const REPORTED_ERRORS_MAX: usize = 5;
 
 pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::Result<()> {
-    let mut rows = latest_runs::fetch_task_rows(client, &arguments.job).await?;
+    let mut rows = views::task_table(client, &arguments.job).await?;
     if let Some(task) = &arguments.task {
         rows.retain(|row| row.id.eq_ignore_ascii_case(task));
         ensure!(
@@ -80,10 +80,10 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
 }
 
 /// Lets one row for each warm task stand for all the calls that ran in it.
-fn with_warm_tasks(mut rows: Vec<TaskRow>) -> Vec<TaskRow> {
+fn with_warm_tasks(mut rows: Vec<TaskView>) -> Vec<TaskView> {
     for row in &mut rows {
         if let Some(warm_task) = row.ran_in.take() {
-            *row = TaskRow { id: warm_task, exit_code: None, ..std::mem::take(row) };
+            *row = TaskView { id: warm_task, exit_code: None, ..std::mem::take(row) };
         }
     }
 
@@ -93,7 +93,7 @@ fn with_warm_tasks(mut rows: Vec<TaskRow>) -> Vec<TaskRow> {
 }
 
 /// Names a failed task above its output.
-fn heading(row: &TaskRow) -> String {
+fn heading(row: &TaskView) -> String {
     let input = row.input.as_ref().map(|input| format!(" ({input})")).unwrap_or_default();
     let exit_code = row.exit_code.map(|code| format!(": exit code {code}")).unwrap_or_default();
     one_line(&format!("task {}{input}{exit_code}", row.id))
@@ -103,9 +103,9 @@ fn heading(row: &TaskRow) -> String {
 async fn prefetch_output(
     client: &Client,
     arguments: &CatArguments,
-    row: &TaskRow,
+    row: &TaskView,
 ) -> Option<Vec<u8>> {
-    if row.run_ms.is_none() || row.is_redirected {
+    if row.run_ms.is_none() || row.output_to.is_some() {
         return None;
     }
 
@@ -119,7 +119,7 @@ async fn prefetch_output(
 async fn stream_output(
     client: &Client,
     arguments: &CatArguments,
-    row: &TaskRow,
+    row: &TaskView,
     out: &mut impl Write,
 ) -> anyhow::Result<()> {
     match row.status {

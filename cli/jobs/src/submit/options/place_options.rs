@@ -6,7 +6,7 @@ use crate::submit::options::env_file;
 use anyhow::{Context, ensure};
 use lote_api::job_control::size_limits::TEXT_FILE_BYTES_MAX;
 use lote_api::stored_jobs::local_facts::{form_digest, is_inherited_variable};
-use lote_client::batch_types::{self, BatchPool};
+use lote_client::batch_types;
 use lote_client::identity::withhold_credentials;
 use lote_client::text_encoding;
 use lote_reads::variables;
@@ -98,7 +98,7 @@ impl PlaceArguments {
     /// Applies the pool's `--here` default, unless the options name another folder.
     #[must_use]
     pub(crate) fn with_pool_defaults(&self, pool: &Value) -> PlaceArguments {
-        let runs_here = batch_types::read::<BatchPool>(pool)
+        let runs_here = batch_types::read_pool(pool)
             .is_ok_and(|pool| pool.metadata.iter().any(|item| item.name == HERE_METADATA_KEY));
         if runs_here { self.here_by_default() } else { self.clone() }
     }

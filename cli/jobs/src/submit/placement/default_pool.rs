@@ -7,7 +7,7 @@ use lote_api::capacity::azure_pool;
 use lote_api::cluster::status::HostStatusReport;
 use lote_api::errors::Code;
 use lote_api::routes;
-use lote_client::batch_types::{self, BatchPool};
+use lote_client::batch_types;
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_client::local_cluster::{data_dir, personal_queue};
 use lote_client::{Client, azure_routes, find_members, has_code};
@@ -73,7 +73,7 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
     let size = if may_grow {
         "with the cores of every machine".to_owned()
     } else {
-        let slots = batch_types::read::<BatchPool>(&body)?.task_slots_per_node;
+        let slots = batch_types::read_pool(&body)?.task_slots_per_node;
         format!("for {} tasks at the same time", slots.unwrap_or(1))
     };
 

@@ -6,7 +6,7 @@ use crate::submit::options::place_options::PlaceArguments;
 use crate::submit::options::remote_option;
 use anyhow::{Context, ensure};
 use futures::future::LocalBoxFuture;
-use lote_client::batch_types::{self, BatchPool};
+use lote_client::batch_types;
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_client::local_cluster::personal_queue;
 use lote_client::{Client, azure_routes};
@@ -79,7 +79,7 @@ impl SubmitDestination {
             }
             None => {
                 let default = default_pool::find_or_create(client, &job.common.data_dir).await?;
-                (batch_types::read::<BatchPool>(&default)?.id, Ok(default))
+                (batch_types::read_pool(&default)?.id, Ok(default))
             }
         };
         let pool_lookup = match pool_lookup {
@@ -131,7 +131,7 @@ impl SubmitDestination {
     pub(in crate::submit) fn slots(&self, job: &LocalJob) -> Option<u16> {
         match (job.slurm.as_ref(), &self.pool_lookup) {
             (Some(slurm), Ok(pool)) if slurm.takes_node => {
-                batch_types::read::<BatchPool>(pool).ok()?.task_slots_per_node
+                batch_types::read_pool(pool).ok()?.task_slots_per_node
             }
             _ => job.settings.slots,
         }

@@ -5,8 +5,8 @@
 //! its row has in the earlier stage, and a task that must keep its id gets a dependency instead.
 
 use crate::submit::options::start_conditions::AfterSpec;
-use lote_api::task_details::task_table::TaskRow;
-use lote_client::jobs::latest_runs;
+use lote_api::task_details::task_views::TaskView;
+use lote_client::jobs::views;
 use lote_client::{Client, error_status};
 use lote_terminal::note;
 use lote_types::model::{JobId, TaskId};
@@ -35,7 +35,7 @@ impl EarlierStage {
         let mut stages = Vec::new();
         for dependency in after.iter().filter(|after| after.until == DependencyEvent::Each) {
             let job = &dependency.id;
-            match latest_runs::fetch_task_rows(client, job).await {
+            match views::task_table(client, job).await {
                 Ok(rows) => stages.push(EarlierStage::new(JobId::new(job)?, rows)),
                 // The submission reports a job that does not exist.
                 Err(error) if error_status(&error) == Some(404) => {}
@@ -53,8 +53,8 @@ impl EarlierStage {
     }
 
     /// `rows` are in the order of their ids.
-    pub fn new(job: JobId, rows: Vec<TaskRow>) -> EarlierStage {
-        let with_id = |row: TaskRow| Some(((row.row_key?, row.input?), row.id.parse().ok()?));
+    pub fn new(job: JobId, rows: Vec<TaskView>) -> EarlierStage {
+        let with_id = |row: TaskView| Some(((row.row_key?, row.input?), row.id.parse().ok()?));
 
         let mut ids = BTreeMap::new();
         ids.extend(rows.into_iter().filter_map(with_id));

@@ -9,16 +9,14 @@ use crate::submit::local_digest::find_programs;
 use crate::submit::local_job::command_source::CommandSource;
 use crate::submit::options::start_conditions::AfterSpec;
 use crate::submit::placement::destination::SubmitDestination;
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use lote_api::job_control::submission::warnings::find_variables;
 use lote_api::job_control::submission::{NextRun, SuccessfulRun};
-use lote_api::routes;
 use lote_api::stored_jobs::array_variables;
-use lote_api::task_details::task_table::{TaskRow, TaskStatus};
-use lote_client::batch_types::{BatchJob, JobTaskCounts};
-use lote_client::jobs::latest_runs;
+use lote_api::task_details::task_views::{TaskPart, TaskQuery, TaskStatus, TaskView};
+use lote_client::jobs::views;
 use lote_client::reporting::api_error::format_error;
-use lote_client::{BlobFingerprint, Client, encode_segment, error_status, text_encoding};
+use lote_client::{BlobFingerprint, Client, error_status, text_encoding};
 use lote_files::snapshot::python_environments::normalize;
 use lote_reads::variables::may_count;
 use lote_sweeps::templates::SweepTemplates;
@@ -34,6 +32,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+/// A retry looks for changed scripts among this many tasks of its job.
+const FETCHED_TASKS_MAX: usize = 1_000;
+
 const ADVICE: &str = "to run all tasks again, choose another --id. `lote make` compares programs \
                       and stored inputs, and runs only the affected tasks again";
 
@@ -44,7 +45,7 @@ pub async fn check(
     job: &LocalJob,
     templates: &SweepTemplates,
     next_run: &NextRun,
-    kept: &[&TaskRow],
+    kept: &[&TaskView],
 ) -> anyhow::Result<Vec<String>> {
     let id = job.resumed_id().unwrap_or_default();
     if job.as_is.contains(&id.to_ascii_lowercase()) {
@@ -214,8 +215,10 @@ async fn find_newer_script(client: &Client, job: &str) -> anyhow::Result<Option<
         return Ok(None);
     }
 
-    let tasks = client.ask(routes::TASK_TABLE.at([job])).await?.tasks;
-    let kept: Vec<&TaskRow> = tasks.iter().filter(|task| task.status == TaskStatus::Done).collect();
+    let query = TaskQuery { limit: Some(FETCHED_TASKS_MAX), ..TaskQuery::all(TaskPart::Table) };
+    let tasks = views::tasks(client, job, query).await?;
+    let kept: Vec<&TaskView> =
+        tasks.iter().filter(|task| task.status == TaskStatus::Done).collect();
     let is_tasks_own = |program: &Path| program.is_relative() || is_sendable_folder(program);
     find_changed_program(client, &runs, &kept, is_tasks_own).await
 }
@@ -232,7 +235,7 @@ fn find_other_folder<'r>(runs: &[&'r SuccessfulRun], today: &Path) -> Option<&'r
 async fn find_changed_program(
     client: &Client,
     runs: &[&SuccessfulRun],
-    kept: &[&TaskRow],
+    kept: &[&TaskView],
     is_tasks_own: impl Fn(&Path) -> bool,
 ) -> anyhow::Result<Option<PathBuf>> {
     let search_path = std::env::var("PATH").ok();
@@ -261,9 +264,8 @@ async fn find_changed_program(
 
 /// Returns the end time of a run, or the current time if it is still running.
 async fn fetch_end(client: &Client, run: &str) -> Option<Timestamp> {
-    let job: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await.ok()?;
-    match job.execution_info.end_time {
-        Some(end) => Timestamp::parse(&end),
+    match views::job(client, run).await.ok()?.first_run()?.ended {
+        Some(end) => Some(Timestamp(end)),
         None => Some(Timestamp(UNIX_EPOCH.elapsed().ok()?.as_millis().try_into().ok()?)),
     }
 }
@@ -280,27 +282,10 @@ async fn has_run_since(
     stage: &AfterSpec,
     time: Timestamp,
 ) -> anyhow::Result<bool> {
-    let runs = match &stage.task {
-        Some(task) => vec![latest_runs::find_latest_run(client, &stage.id, task).await?],
-        None => {
-            let retries = latest_runs::fetch(client, &stage.id).await?.retries;
-            [vec![stage.id.clone()], retries].concat()
-        }
-    };
-
-    for run in runs.iter().rev() {
-        let path = format!("/jobs/{}", encode_segment(run));
-        let job: BatchJob = client.fetch(&path).await?;
-        let created = job.creation_time.as_deref().and_then(Timestamp::parse);
-        if created.context("the cluster did not say when the job was created")? <= time {
-            break;
-        }
-
-        let counts: JobTaskCounts = client.fetch(&format!("{path}/taskcounts")).await?;
-        let counts = counts.task_counts.context("the cluster did not count the job's tasks")?;
-        if counts.active + counts.running + counts.succeeded + counts.failed > 0 {
-            return Ok(true);
-        }
+    let mut runs = views::job(client, &stage.id).await?.runs;
+    if let Some(task) = &stage.task {
+        let latest = views::latest_run(client, &stage.id, task).await?;
+        runs.retain(|run| run.id.eq_ignore_ascii_case(&latest));
     }
-    Ok(false)
+    Ok(runs.iter().any(|run| Timestamp(run.created) > time && run.counts.total() > 0))
 }

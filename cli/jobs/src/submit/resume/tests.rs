@@ -23,14 +23,14 @@ fn entries(path: &str, table: &str) -> Vec<SweepEntry> {
 
 /// A job in which each row was submitted from `/s.csv`, and the rows with `bad` have failed. A
 /// semicolon separates the rows that were added by different versions of the table.
-fn job(versions: &str) -> Vec<TaskRow> {
-    let task = |(number, entry): (u64, SweepEntry)| TaskRow {
+fn job(versions: &str) -> Vec<TaskView> {
+    let task = |(number, entry): (u64, SweepEntry)| TaskView {
         id: number.to_string(),
         status: if entry.name.contains("bad") { TaskStatus::Failed } else { TaskStatus::Done },
         command: shell::join(&entry.command),
         row_key: entry.table_row.and_then(|row| row.key()),
         input: Some(entry.name),
-        ..TaskRow::default()
+        ..TaskView::default()
     };
     (1..).zip(versions.split(';').flat_map(|table| entries("/s.csv", table))).map(task).collect()
 }

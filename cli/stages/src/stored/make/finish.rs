@@ -8,6 +8,7 @@ use crate::stored::observation::{CheckedStage, StageObserver, earlier_stages};
 use crate::stored::submission::{PendingJob, save_recipe};
 use anyhow::Context;
 use lote_api::file_storage::job_files::JobFiles;
+use lote_api::job_status::failure_kinds::FailureKind;
 use lote_api::job_status::jobs::FailureSummary;
 use lote_api::stored_jobs::aside::{MoveKind, MovePlan};
 use lote_api::stored_jobs::plan::PlanRequest;
@@ -15,8 +16,8 @@ use lote_api::stored_jobs::problems::{Problem, ProblemKind, StageCheck};
 use lote_api::stored_jobs::pruning::PruneRequest;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::task_values;
-use lote_api::task_details::task_table::TaskStatus;
-use lote_client::jobs::latest_runs;
+use lote_api::task_details::task_views::TaskStatus;
+use lote_client::jobs::views;
 use lote_client::{Client, interrupts};
 use lote_files::local_inputs::mirror::MirrorContents;
 use lote_jobs::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
@@ -242,7 +243,8 @@ impl SubmittedStage {
     ) -> anyhow::Result<bool> {
         let Some(mut request) = self.skipping.take() else { return Ok(false) };
         let is_skippable = |row: &FailureSummary| {
-            row.code == "FailureExitCode" || (self.follows_skips && row.code == "BlobNotFound")
+            row.kind() == FailureKind::ExitCode
+                || (self.follows_skips && row.kind() == FailureKind::MissingInput)
         };
         if !ended.has_only_failures(is_skippable) {
             if !ended.has_succeeded() {
@@ -251,7 +253,7 @@ impl SubmittedStage {
             return Ok(false);
         }
 
-        let rows = latest_runs::fetch_task_rows(client, &self.job).await?;
+        let rows = views::task_table(client, &self.job).await?;
         let failed = rows.iter().filter(|row| row.status == TaskStatus::Failed);
         request.local.skipped = failed.filter_map(|row| row.value).collect();
 

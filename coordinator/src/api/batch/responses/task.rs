@@ -4,7 +4,7 @@ use super::{
     dependencies, result_text, write_container_info, write_environment, write_failure_info,
     write_resource_files, write_url_with_identity, write_user_identity,
 };
-use crate::api::batch::json_writer::{ObjectWriter, Select};
+use crate::api::batch::json_writer::{self, ObjectWriter, Select};
 use crate::api::batch::record_copies::{BatchTaskView, LastNode, SubtaskView, TaskWithSpec};
 use lote_core::state::{TaskPlace, TaskRecord};
 use lote_types::model::{
@@ -31,6 +31,22 @@ const SPEC_PROPERTIES: [&str; 14] = [
     Terminal::MEMBER,
 ];
 
+/// The properties that a user may see of other users' tasks.
+pub(crate) const PUBLIC_PROPERTIES: [&str; 12] = [
+    "id",
+    "url",
+    "eTag",
+    "creationTime",
+    "lastModified",
+    "state",
+    "stateTransitionTime",
+    "previousState",
+    "previousStateTransitionTime",
+    "constraints",
+    "requiredSlots",
+    "nodeInfo",
+];
+
 /// Whether the properties that the client selected require reading the task's spec from disk.
 pub(crate) fn needs_spec(select: Option<&Select>) -> bool {
     select.is_none_or(|select| SPEC_PROPERTIES.iter().any(|name| select.wants(name)))
@@ -38,6 +54,12 @@ pub(crate) fn needs_spec(select: Option<&Select>) -> bool {
 
 pub fn url(base: &str, job: &str, task: &str) -> String {
     format!("{base}/jobs/{job}/tasks/{task}")
+}
+
+/// Writes a task by itself. One without its spec gets only the [`PUBLIC_PROPERTIES`].
+pub(crate) fn to_json(base: &str, view: &TaskWithSpec) -> Vec<u8> {
+    let select = view.spec.is_none().then(|| Select::among(None, &PUBLIC_PROPERTIES));
+    json_writer::object(select.as_ref(), |object| write(object, base, view))
 }
 
 pub fn write(object: &mut ObjectWriter, base: &str, view: &TaskWithSpec) {

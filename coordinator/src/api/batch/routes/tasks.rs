@@ -39,22 +39,6 @@ const FILTER_FIELDS: [FilterField; 10] = [
     field("executionInfo/result", FilterFieldKind::Text, FilterOperators::Equality),
 ];
 
-/// The properties that a user may see of other users' tasks.
-const PUBLIC_PROPERTIES: [&str; 12] = [
-    "id",
-    "url",
-    "eTag",
-    "creationTime",
-    "lastModified",
-    "state",
-    "stateTransitionTime",
-    "previousState",
-    "previousStateTransitionTime",
-    "constraints",
-    "requiredSlots",
-    "nodeInfo",
-];
-
 /// Bytes reserved in a command for everything but its tasks: account, key, job, lengths.
 const COMMAND_OVERHEAD_BYTES: u64 = 256;
 
@@ -227,7 +211,7 @@ pub async fn list(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     });
     let (tasks, next) = page.await?;
 
-    let select = call.select(&call.subject, &PUBLIC_PROPERTIES);
+    let select = call.select(&call.subject, &answers::PUBLIC_PROPERTIES);
     let needs_spec = answers::needs_spec(select.as_ref());
     let mut views = Vec::with_capacity(tasks.len());
     for mut task in tasks {
@@ -290,7 +274,7 @@ pub async fn get(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     call.check_read(version)?;
 
     read_usage(call, &mut task)?;
-    let select = call.select(&call.subject, &PUBLIC_PROPERTIES);
+    let select = call.select(&call.subject, &answers::PUBLIC_PROPERTIES);
     let spec = if answers::needs_spec(select.as_ref()) {
         Some(read_spec(call, &task)?.ok_or(Code::TaskNotFound)?)
     } else {

@@ -11,7 +11,7 @@ use crate::api::native::cluster::health::{Assessment, SafetyQuestion};
 use crate::api::native::cluster::upgrade;
 use crate::api::native::file_storage::chunk_status;
 use crate::api::native::file_storage::chunk_status::CoordinatorStores;
-use crate::api::native::job_status::jobs;
+use crate::api::native::job_status::{job_views, jobs};
 use crate::api::native::task_details::resource_usage;
 use crate::auth::rights::{Principal, Right};
 use crate::chunks::census::Ticket;
@@ -25,7 +25,7 @@ use actix_web::web;
 use lote_api::cluster::members::{Drain, LoadSummary};
 use lote_api::cluster::status as view;
 use lote_api::cluster::status::{ClusterStatus, FRESH_TICKET, TICKET_PARAMETER};
-use lote_api::job_status::jobs::JobSummary;
+use lote_api::job_status::released_shapes::JobSummary;
 use lote_api::routes;
 use lote_api::states::MemberState;
 use lote_core::leader::HostSessionStatus;
@@ -216,7 +216,7 @@ fn newest_jobs(cluster: &Cluster, account: AccountId) -> Vec<JobSummary> {
             listed.push(job);
         }
     }
-    listed.into_iter().map(|job| jobs::job_summary(cluster, job)).collect()
+    listed.into_iter().map(|job| job_views::job_view(cluster, job, false).into()).collect()
 }
 
 /// Lists the admitted members, with the Raft status of each coordinator. Only the leader knows

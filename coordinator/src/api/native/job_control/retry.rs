@@ -1,5 +1,5 @@
-//! `/lote/jobs/{job}/retry` runs tasks of a job again, and `/lote/jobs/{job}/runs` shows a job with
-//! its retries. `/lote/jobs/{job}/lost-machine` restarts the tasks that wait for a silent machine.
+//! `/lote/jobs/{job}/retry` runs tasks of a job again. `/lote/jobs/{job}/lost-machine` restarts the
+//! tasks that wait for a silent machine.
 
 use super::vouched_tasks::VouchedRequest;
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, SignedJson, lookup};
@@ -10,7 +10,7 @@ use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::Right;
 use actix_web::web;
-use lote_api::job_control::retry::{JobRuns, RetryRequest, RetryResponse};
+use lote_api::job_control::retry::{RetryRequest, RetryResponse};
 use lote_api::routes;
 use lote_core::leader::host_messages::ATTEMPTS_PER_COMMAND;
 use lote_core::state::Action;
@@ -22,7 +22,6 @@ use tracing::Instrument;
 pub fn service(config: &mut web::ServiceConfig) {
     // `Read` is enough: a caller who may not change the job gets the retry as a separate job.
     config.serve(routes::RETRY_JOB, RouteAccess::May(Right::Read), post);
-    config.serve(routes::JOB_RUNS, RouteAccess::May(Right::See), get_runs);
     config.serve(routes::RETRY_LOST, RouteAccess::May(Right::Change), retry_lost);
 }
 
@@ -75,32 +74,4 @@ async fn retry_lost(
         api.engine.propose(caller.account, Action::GiveUp { attempts: batch.to_vec() }).await??;
     }
     Ok(attempts.len())
-}
-
-pub async fn get_runs(
-    caller: BatchCaller,
-    job: web::Path<String>,
-    api: web::Data<BatchApi>,
-) -> Result<JobRuns, Error> {
-    api.engine.read(|cluster| {
-        let job = cluster
-            .job(lookup::job_key(cluster, caller.account, &job)?)
-            .ok_or(Code::JobNotFound)?;
-        let combined = cluster.with_retries(job);
-
-        Ok::<_, Error>(JobRuns {
-            retries: cluster.runs(job.key).skip(1).map(|run| run.id.to_string()).collect(),
-            current: cluster.current_run(job).id.to_string(),
-            state: combined.state.into(),
-            terminate_reason: if caller.may_read(cluster, job.id.as_str()) {
-                combined.terminate_reason.clone()
-            } else {
-                combined.public_reason()
-            },
-            active: combined.counts.active,
-            running: combined.counts.running,
-            succeeded: combined.counts.succeeded,
-            failed: combined.counts.failed,
-        })
-    })
 }

@@ -3,29 +3,33 @@
 //! The wait reasons come from the state ([`Cluster::explain_task`]); this module only adds the
 //! names that users know.
 
-use crate::api::batch::{BatchCaller, RouteAccess};
+use super::job_overview;
+use super::job_views::{JobParameters, job_view, view_with_runs};
+use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
+use crate::api::error::Error;
 use crate::api::native::TableRoutes;
 use crate::api::native::capacity::node_failures;
 use crate::api::native::cluster::status::StatusSources;
 use crate::api::native::task_details::attempts::{latest_attempt, list_attempts};
+use crate::api::native::task_details::task_views::{self, TaskParameters};
 use crate::auth::rights::Right;
+use crate::clock;
 use crate::remotes::reports::RemoteReports;
-use crate::{clock, sled_store};
 use actix_web::{HttpResponse, web};
 use lote_api::capacity::inspect_pool_and_node::RESIZE_AGAIN_ADVICE;
 use lote_api::job_status::inspect_job_and_task::{
-    HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTaskGroup,
+    HeldInput, JobInspection, LargeInput, RunWaits, TaskInspection, WaitingTaskGroup,
 };
-use lote_api::job_status::jobs::JobSummary;
+use lote_api::job_status::job_views::JobView;
 use lote_api::routes;
 use lote_core::scheduling::locality_rank::NodeLocality;
 use lote_core::scheduling::{
     Forecast, can_resize_again, explain_no_capacity, explain_queue_position, explain_resize_error,
 };
 use lote_core::state::query::WaitReason;
-use lote_core::state::{Cluster, JobRecord, PoolRecord, TaskPlace, TaskRecord};
+use lote_core::state::{Cluster, JobRecord, PoolRecord, TaskRecord};
 use lote_types::model::{
-    FailureInfo, JobId, JobState, NodeKey, PoolKey, ResizeError, TaskId, TaskKey,
+    EnvironmentSetting, JobId, JobKey, JobState, NodeKey, PoolKey, ResizeError, TaskKey,
 };
 use lote_types::protocol::results_delivery::ResultsReport;
 use lote_types::spec::DependencyEvent;
@@ -52,40 +56,46 @@ pub(in crate::api::native) fn not_found(kind: &str, name: &str) -> HttpResponse 
 async fn get_task(
     caller: BatchCaller,
     path: web::Path<(String, String)>,
+    parameters: web::Query<TaskParameters>,
     sources: web::Data<StatusSources>,
-) -> Result<TaskDetails, HttpResponse> {
+) -> Result<TaskInspection, HttpResponse> {
     let (job, task) = path.into_inner();
-    match task_details(&sources, &caller, &job, &task).await {
-        Ok(Some(body)) => Ok(body),
-        Ok(None) => Err(not_found("task", &format!("{job}/{task}"))),
-        Err(error) => Err(HttpResponse::InternalServerError()
-            .content_type("text/plain")
-            .body(format!("{error}\n"))),
-    }
+    inspect_task(&sources, &caller, &job, &task, parameters.only_this_run).await
 }
 
-/// Returns why a task waits and how its attempts ended; `None` if the task does not exist.
-pub async fn task_details(
+/// Returns why a task waits and how its attempts ended.
+pub async fn inspect_task(
     sources: &StatusSources,
     caller: &BatchCaller,
     job: &str,
     task: &str,
-) -> Result<Option<TaskDetails>, sled_store::Error> {
-    let account = caller.account;
-    let may_read = sources.engine.read(|cluster| caller.may_read(cluster, job));
+    only_this_run: bool,
+) -> Result<TaskInspection, HttpResponse> {
     let found = sources.engine.read(|cluster| {
-        let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
-        let task = cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?;
+        let task = task_views::find_task(cluster, caller, job, task, only_this_run).ok()?;
         Some((
-            describe_task(cluster, caller, &sources.remotes, job, task),
+            describe_task(cluster, caller, &sources.remotes, cluster.job(task.job)?, task),
             latest_attempt(cluster, task),
             task.clone(),
         ))
     });
-    let Some((body, latest, task)) = found else { return Ok(None) };
+    let (mut inspection, latest, task) =
+        found.ok_or_else(|| not_found("task", &format!("{job}/{task}")))?;
 
-    let attempts = list_attempts(&sources.engine, &task, latest, may_read)?;
-    Ok(Some(TaskDetails { attempts, input: large_input(sources, task.key).await, ..body }))
+    let may_read = !inspection.task.is_restricted;
+    if may_read
+        && let Some(spec) = sources.engine.task_spec(task.account, task.key).map_err(Error::from)?
+    {
+        inspection.variables = variable_names(&spec.environment);
+        task_views::add_spec(&mut inspection.task, spec);
+    }
+
+    let attempts = list_attempts(&sources.engine, &task, latest, may_read).map_err(Error::from)?;
+    Ok(TaskInspection { attempts, input: large_input(sources, task.key).await, ..inspection })
+}
+
+fn variable_names(variables: &[EnvironmentSetting]) -> Vec<String> {
+    variables.iter().map(|variable| variable.name.clone()).collect()
 }
 
 /// The name of a node, even if the node is gone.
@@ -199,86 +209,87 @@ fn describe_task(
     remotes: &RemoteReports,
     job: &JobRecord,
     task: &TaskRecord,
-) -> TaskDetails {
-    let failure = task.failure.as_ref().filter(|_| caller.may_read(cluster, job.id.as_str()));
-    TaskDetails {
-        job: job.id.to_string(),
+) -> TaskInspection {
+    TaskInspection {
+        task: task_views::view_for_caller(cluster, caller, task),
         job_state: job.state.into(),
         pool: job.spec.pool.to_string(),
-        task: task.id.to_string(),
-        state: task.state().into(),
-        standing: Some(crate::api::native::task_details::task_table::task_status(cluster, task)),
         waits_because: cluster
             .explain_task(task.key)
             .map(|reason| describe_job_wait(cluster, caller, remotes, job, &reason)),
         waits_for_ever: cluster.never_starts(task.key).map(|never| never.to_string()),
         is_storing: cluster.only_stores(task),
         required_slots: task.slots,
-        created: task.created.to_string(),
-        state_changed: task.state_changed.to_string(),
-        // A task that a user terminated is marked completed at once, but its process may still be
-        // writing.
-        end_confirmed: Some(
-            matches!(task.place, TaskPlace::Completed { .. }) && task.held_by().is_none(),
-        ),
+        created: task.created.0,
+        state_changed: task.state_changed.0,
         retries: task.retry_count,
         requeues: task.requeue_count,
-        restarts: cluster.restart_count(task),
-        restarted_because: cluster.restart_cause(task.key).map(|cause| cause.to_string()),
-        failure: failure.map(|failure| describe_failure(failure)),
-        ran_in: cluster.ran_in(task.key).map(|warm_task| warm_task.id.to_string()),
         attempts_given: task.attempt.0,
-        attempts: Vec::new(),
-        input: None,
+        ..TaskInspection::default()
     }
 }
 
-async fn get_job(
+pub(super) async fn get_job(
     caller: BatchCaller,
-    path: web::Path<String>,
+    job: web::Path<String>,
+    parameters: web::Query<JobParameters>,
+    api: web::Data<BatchApi>,
     sources: web::Data<StatusSources>,
-) -> Result<JobDetails, HttpResponse> {
+) -> Result<JobInspection, HttpResponse> {
     let found = sources.engine.read(|cluster| {
-        let job = cluster.job_by_id(caller.account, &JobId::new(&path).ok()?)?;
-        Some(job_details(cluster, &caller, &sources.remotes, job))
+        let job = cluster.job_by_id(caller.account, &JobId::new(&job).ok()?)?;
+        Some(describe_job(cluster, &caller, &sources.remotes, job))
     });
-    found.ok_or_else(|| not_found("job", &path))
+    let mut inspection = found.ok_or_else(|| not_found("job", &job))?;
+
+    if parameters.overview {
+        let key = JobKey(inspection.job.key());
+        let overview = job_overview::with_delays(&api, &sources, &caller, key)?;
+        inspection.job.overview = Some(Box::new(overview));
+    }
+    Ok(inspection)
 }
 
-fn job_details(
+fn describe_job(
     cluster: &Cluster,
     caller: &BatchCaller,
     remotes: &RemoteReports,
     job: &JobRecord,
-) -> JobDetails {
-    let waiting = cluster.waiting(job.key).map(|waiting| WaitingTaskGroup {
-        tasks: waiting.tasks as u64,
-        example: waiting.example.to_string(),
-        because: describe_job_wait(cluster, caller, remotes, job, &waiting.reason),
-        for_ever: waiting.never.as_ref().map(ToString::to_string),
-    });
+) -> JobInspection {
+    let ids = |jobs: &[&JobRecord]| jobs.iter().map(|other| other.id.to_string()).collect();
+    let retry = Some(cluster.current_run(job)).filter(|run| run.key != job.key);
+    let may_read = caller.may_read(cluster, job.id.as_str());
 
-    JobDetails {
-        job: job.id.to_string(),
-        number: job.key.0,
-        state: job.state.into(),
-        pool: job.spec.pool.to_string(),
+    JobInspection {
+        job: view_with_runs(cluster, caller, job),
+        waits: run_waits(cluster, caller, remotes, job),
+        retry_waits: retry.map(|retry| run_waits(cluster, caller, remotes, retry)),
         remotes: job.spec.remotes.as_deref().cloned(),
-        priority: job.spec.priority,
-        counts: super::jobs::task_counts(job),
-        waiting: waiting.collect(),
-        awaits: cluster.awaited_jobs(job).iter().map(|other| other.id.to_string()).collect(),
-        needed_by: cluster
-            .jobs_that_need(job.key)
-            .iter()
-            .map(|other| other.id.to_string())
-            .collect(),
+        awaits: ids(&cluster.awaited_jobs(job)),
+        needed_by: ids(&cluster.jobs_that_need(job.key)),
         start: Some(cluster.start_conditions(job).into_owned()),
         results: results_report(cluster, caller, job),
-        skipped_by: job.is_skipped().then(|| skipped_by(cluster, job)),
+        skipped_by: job.is_skipped().then(|| skipped_by(cluster, caller, job)),
         paired_jobs: paired_jobs(cluster, job),
-        with_retries: Some(super::jobs::job_summary(cluster, job)),
-        turn: explain_queue_position(cluster, job.key, clock::wall(), caller.person_name()),
+        variables: if may_read { variable_names(&job.spec.environment) } else { Vec::new() },
+    }
+}
+
+fn run_waits(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    remotes: &RemoteReports,
+    run: &JobRecord,
+) -> RunWaits {
+    let groups = cluster.waiting(run.key).map(|waiting| WaitingTaskGroup {
+        tasks: waiting.tasks as u64,
+        example: waiting.example.to_string(),
+        because: describe_job_wait(cluster, caller, remotes, run, &waiting.reason),
+        for_ever: waiting.never.as_ref().map(ToString::to_string),
+    });
+    RunWaits {
+        groups: groups.collect(),
+        turn: explain_queue_position(cluster, run.key, clock::wall(), caller.person_name()),
     }
 }
 
@@ -296,12 +307,12 @@ pub fn results_report(
 }
 
 /// The ended jobs among the unmet dependencies of a job.
-fn skipped_by(cluster: &Cluster, job: &JobRecord) -> Vec<JobSummary> {
+fn skipped_by(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> Vec<JobView> {
     let unmet = job.spec.start.iter().flat_map(|start| start.unmet());
     let others = unmet.filter_map(|dependency| cluster.job(dependency.found?));
     others
         .filter(|other| other.takes_tasks().is_err())
-        .map(|other| super::jobs::job_summary(cluster, other))
+        .map(|other| job_view(cluster, other, caller.may_read(cluster, other.id.as_str())))
         .collect()
 }
 
@@ -309,17 +320,6 @@ fn paired_jobs(cluster: &Cluster, job: &JobRecord) -> Vec<String> {
     let dependencies = job.spec.start.iter().flat_map(|start| &start.after);
     let per_task = dependencies.filter(|dependency| dependency.until == DependencyEvent::Each);
     per_task.filter_map(|dependency| Some(cluster.job(dependency.found?)?.id.to_string())).collect()
-}
-
-/// Names the subtask in which a task has failed, because its own command is then not the cause.
-fn describe_failure(failure: &FailureInfo) -> String {
-    let text = format!("{}: {}", failure.code, failure.message);
-    match failure.details.iter().find(|(name, _)| name == "SubtaskId") {
-        Some((_, number)) => {
-            format!("{text} (in the downloads or the coordination command of subtask {number})")
-        }
-        None => text,
-    }
 }
 
 /// Summarises the task's large input files in Lote's own storage, and how many of their bytes each

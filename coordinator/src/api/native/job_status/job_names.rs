@@ -1,6 +1,6 @@
-//! `/lote/job-names`: finds a job by its id or name, and labels jobs as a caller may see them.
+//! `/lote/job-matches`: finds a job by its id or name, and labels jobs as a caller may see them.
 
-use super::jobs::job_summary;
+use super::job_views::job_view;
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::Error;
 use crate::api::native::TableRoutes;
@@ -9,7 +9,7 @@ use crate::engine::Engine;
 use actix_web::web;
 use lote_api::job_status::job_mentions;
 use lote_api::job_status::job_names::JobMatches;
-use lote_api::job_status::jobs::JobSummary;
+use lote_api::job_status::job_views::JobView;
 use lote_api::routes;
 use lote_core::state::{Cluster, JobFilter, JobRecord};
 use lote_types::model::{JobId, JobLabel, JobState, Timestamp};
@@ -51,11 +51,11 @@ pub fn label_jobs(cluster: &Cluster, caller: &BatchCaller, message: &str) -> Str
 }
 
 #[derive(Debug, Deserialize)]
-struct WordQuery {
+pub(super) struct WordQuery {
     word: String,
 }
 
-async fn get(
+pub(super) async fn get(
     caller: BatchCaller,
     query: web::Query<WordQuery>,
     api: web::Data<BatchApi>,
@@ -64,8 +64,8 @@ async fn get(
     let find_by_id = || {
         api.engine.read(|cluster| {
             let job = cluster.job_by_id(caller.account, &JobId::new(word).ok()?)?;
-            let label = label_by_id(cluster, &caller, word);
-            Some(JobSummary { label, ..job_summary(cluster, job) })
+            let label = label_by_id(cluster, &caller, word)?;
+            Some(JobView { label, ..job_view(cluster, job, caller.may_read(cluster, word)) })
         })
     };
 
@@ -88,10 +88,10 @@ async fn find_by_name(engine: &Engine, caller: &BatchCaller, name: &str) -> JobM
         for (end, job) in jobs {
             position = Some((end, job.key));
             // A job that ends during the scan comes up a second time.
-            let is_new = found.iter().all(|other: &JobSummary| other.number != job.key.0);
+            let is_new = found.iter().all(|other: &JobView| other.key() != job.key.0);
             if is_new && is_own_job_named(cluster, caller, job, name) {
-                let label = Some(label(cluster, caller, job));
-                found.push(JobSummary { label, ..job_summary(cluster, job) });
+                let label = label(cluster, caller, job);
+                found.push(JobView { label, ..job_view(cluster, job, true) });
             }
 
             if found.len() > NAMESAKES_MAX {

@@ -1,19 +1,16 @@
-//! `/lote/jobs/{job}/overview`: a job's name, command, machines and run time, for the queue,
+//! The overview in a job's view: its name, command, machines and run time, for the queue,
 //! `lote job show` and the console.
 
-use crate::api::batch::{BatchApi, BatchCaller, RouteAccess, lookup};
+use crate::api::batch::{BatchApi, BatchCaller};
 use crate::api::error::{Code, Error};
-use crate::api::native::TableRoutes;
 use crate::api::native::cluster::status::StatusSources;
-use crate::api::native::job_status::{inspect, queue};
+use crate::api::native::job_status::{inspect, job_views};
 use crate::api::native::task_details::resource_usage::has_marked_task;
 use crate::api::retries;
-use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
-use actix_web::web;
 use lote_api::job_status::job_overview::{AwaitedMachine, JobOverview, SilentMachine};
-use lote_api::{routes, wording};
+use lote_api::wording;
 use lote_core::state::{Cluster, HostRecord, HostState, JobRecord, LatestRun, TaskRecord};
 use lote_sweeps::quoting;
 use lote_types::model::{
@@ -34,25 +31,16 @@ const FIRST_TASKS_MAX: usize = 16;
 /// Maximum number of tasks on nodes, or of failed tasks, that are examined.
 const EXAMINED_MAX: usize = 1_000;
 
-/// Registers the route; call this before registering any catch-all route.
-pub fn service(config: &mut web::ServiceConfig) {
-    config.serve(routes::JOB_OVERVIEW, RouteAccess::May(Right::See), get);
-}
-
-async fn get(
-    caller: BatchCaller,
-    job: web::Path<String>,
-    api: web::Data<BatchApi>,
-    sources: web::Data<StatusSources>,
+/// Like [`with_silent_machine`], and also looks for the delays that cost too much for a list.
+pub(super) fn with_delays(
+    api: &BatchApi,
+    sources: &StatusSources,
+    caller: &BatchCaller,
+    key: JobKey,
 ) -> Result<JobOverview, Error> {
-    let key = api.engine.read(|cluster| lookup::job_key(cluster, caller.account, &job))?;
     let waits_for_storage = has_marked_task(&api.engine, key, WAITED_FOR_STORAGE_PROPERTY, 0)?;
-    let stalled_machine = api.engine.read(|cluster| stalled_machine(cluster, &sources, key));
-    Ok(JobOverview {
-        waits_for_storage,
-        stalled_machine,
-        ..with_silent_machine(&api, &caller, key)?
-    })
+    let stalled_machine = api.engine.read(|cluster| stalled_machine(cluster, sources, key));
+    Ok(JobOverview { waits_for_storage, stalled_machine, ..with_silent_machine(api, caller, key)? })
 }
 
 /// Like [`job_overview`], and also names a machine of the job that has stopped responding.
@@ -131,7 +119,7 @@ pub fn display_name<'a>(
     caller: &BatchCaller,
     job: &'a JobRecord,
 ) -> Option<&'a str> {
-    let name = queue::visible_name(cluster, caller, job);
+    let name = job_views::visible_name(cluster, caller, job);
     let is_random =
         |digits: &str| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     if name.strip_prefix("job-").is_some_and(is_random) { None } else { Some(name) }

@@ -1,17 +1,18 @@
-//! `/lote/inspect/jobs`: the jobs of an account with their numbers, the newest first, for
-//! `lote job list`. Signed like a Batch request.
+//! `/lote/jobs`: the jobs of an account, the newest first, for `lote job list`.
 //!
 //! The console's job list and `lote status` also use this module.
 
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
-use crate::api::native::job_status::{job_overview, job_search, queue, queue_position};
+use crate::api::native::job_status::job_views::{job_view, visible_name};
+use crate::api::native::job_status::{job_overview, job_search, queue_position};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use actix_web::web;
 pub use lote_api::job_status::job_views::JobStatus;
-use lote_api::job_status::jobs::{JobSummary, NewestJobs, ReportedTaskCounts};
+use lote_api::job_status::job_views::JobView;
+use lote_api::job_status::jobs::NewestJobs;
 use lote_api::routes;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AccountId, JobKey, JobState, Timestamp};
@@ -20,20 +21,6 @@ use std::iter;
 use std::ops::ControlFlow;
 
 pub use lote_api::job_status::jobs::{JobStatusInputs, LISTED_JOBS_MAX};
-
-/// Names the unfinished jobs that this job waits for: `align`, `align and 3 more`.
-fn describe_awaited_jobs(
-    cluster: &Cluster,
-    job: &JobRecord,
-    name: impl Fn(&JobRecord) -> String,
-) -> Option<String> {
-    let mut unfinished = cluster.awaited_jobs(job).into_iter();
-    let first = unfinished.next()?;
-    Some(match unfinished.count() {
-        0 => name(first),
-        more => format!("{} and {more} more", name(first)),
-    })
-}
 
 pub fn job_status(cluster: &Cluster, job: &JobRecord) -> JobStatus {
     let job = &*cluster.with_retries(job);
@@ -78,43 +65,6 @@ pub fn is_rest_held(cluster: &Cluster, job: &JobRecord) -> bool {
     let conditions = cluster.start_conditions(job);
     let is_held = conditions.cluster_hold.is_some() || conditions.hold.is_whole();
     is_held && job.counts.active > 0 && job_status(cluster, job) == JobStatus::Running
-}
-
-pub(in crate::api::native) fn task_counts(job: &JobRecord) -> ReportedTaskCounts {
-    let counts = job.counts;
-    ReportedTaskCounts {
-        active: counts.active,
-        running: counts.running,
-        succeeded: counts.succeeded,
-        failed: counts.failed,
-    }
-}
-
-/// Summarises a job for job lists.
-pub fn job_summary(cluster: &Cluster, job: &JobRecord) -> JobSummary {
-    let is_retry = cluster.is_part_of_another(job);
-    let job = &*cluster.with_retries(job);
-    JobSummary {
-        job: job.id.to_string(),
-        number: job.key.0,
-        label: Some(cluster.job_label(job)),
-        is_retry,
-        owner: cluster.owner(job.key).map(str::to_owned),
-        state: job.state.into(),
-        standing: Some(job_status(cluster, job).into()),
-        results_wait: cluster.results_delay(job.key, None, crate::clock::wall()).is_some(),
-        is_rest_held: is_rest_held(cluster, job),
-        waits_for: describe_awaited_jobs(cluster, job, |other| other.id.to_string()),
-        waits_for_label: describe_awaited_jobs(cluster, job, |other| {
-            cluster.job_label(other).to_string()
-        }),
-        pool: job.spec.pool.to_string(),
-        counts: Some(task_counts(job)),
-        created: Some(job.created.to_string()),
-        ended: job.ended.map(|ended| ended.to_string()),
-        queue: None,
-        overview: None,
-    }
 }
 
 /// The order in which jobs are listed.
@@ -207,7 +157,7 @@ pub fn service(config: &mut web::ServiceConfig) {
 /// The query parameters of the job list; an absent parameter filters nothing.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct JobsQuery {
+pub(super) struct JobsQuery {
     most: Option<usize>,
     /// One or more job statuses (`JobStatus`), separated by commas.
     standing: String,
@@ -266,7 +216,7 @@ impl JobsQueryFilter {
     /// Checks every condition but `search`, which reads from disk.
     fn matches(&self, cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> bool {
         let matches_name = || {
-            [job.id.as_str(), queue::visible_name(cluster, caller, job)]
+            [job.id.as_str(), visible_name(cluster, caller, job)]
                 .into_iter()
                 .any(|name| name.to_lowercase().contains(&self.name))
         };
@@ -282,7 +232,7 @@ impl JobsQueryFilter {
     }
 }
 
-async fn list(
+pub(super) async fn list(
     caller: BatchCaller,
     query: web::Query<JobsQuery>,
     api: web::Data<BatchApi>,
@@ -297,7 +247,7 @@ async fn list(
 
     if query.overview {
         for job in &mut list.jobs {
-            match job_overview::with_silent_machine(&api, &caller, JobKey(job.number)) {
+            match job_overview::with_silent_machine(&api, &caller, JobKey(job.key())) {
                 Ok(overview) => job.overview = Some(Box::new(overview)),
                 Err(error) if error.code == Code::JobNotFound => {}
                 Err(error) => return Err(error),
@@ -348,10 +298,8 @@ async fn newest_jobs(
         for key in remaining.by_ref() {
             // Skip a job that was deleted in the meantime.
             let Some(job) = cluster.job(key) else { continue };
-            jobs.push(JobSummary {
-                queue: positions.get(&key).copied(),
-                ..job_summary(cluster, job)
-            });
+            let view = job_view(cluster, job, caller.may_read(cluster, job.id.as_str()));
+            jobs.push(JobView { queue: positions.get(&key).copied(), ..view });
             if budget.is_over() {
                 return ControlFlow::Continue(());
             }

@@ -10,28 +10,29 @@ mod search;
 use crate::api::batch::{BatchApi, BatchCaller, RouteAccess};
 use crate::api::error::{Code, Error};
 use crate::api::native::TableRoutes;
-use crate::api::native::job_status::inspect;
+use crate::api::native::job_status::job_views::job_view;
 use crate::api::native::task_details::resource_usage::{peak_mib, result_properties};
+use crate::api::native::task_details::task_views::{is_ending, task_view};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
 use actix_web::web;
 use lote_api::job_status::job_filter::{JobCursor, JobQuery, TaskDetail};
-use lote_api::job_status::job_views::{
-    FailureCause, JobPage, JobView, TaskView, WaitCause, WaitDetail, WaitingTasks,
-};
+use lote_api::job_status::job_views::{JobPage, JobView, WaitCause, WaitDetail, WaitingTasks};
 use lote_api::routes;
+use lote_api::task_details::task_views::TaskView;
 use lote_core::scheduling::Forecast;
 use lote_core::state::people::user_limits;
 use lote_core::state::persistence::keys;
 use lote_core::state::query::WaitReason;
-use lote_core::state::{AwaitedEnd, Cluster, JobRecord, StartObstacle, TaskPlace, TaskRecord};
+use lote_core::state::{Cluster, JobRecord, StartObstacle, TaskPlace, TaskRecord};
 use lote_types::model::{
-    AccountId, Attempt, ENDING_SIGNAL_PROPERTY, EndCause, FailureInfo, JobKey, TaskId, TaskKey,
-    TaskState, Usage,
+    AccountId, Attempt, ENDING_SIGNAL_PROPERTY, JobKey, TaskId, TaskKey, TaskState, Usage,
 };
+use lote_types::protocol::results_delivery::ResultsReport;
 use lote_types::spec::slurm::steps::ReportedSteps;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::OnceLock;
@@ -53,21 +54,27 @@ pub fn service(config: &mut web::ServiceConfig) {
     config.serve(routes::CANCEL_JOBS, RouteAccess::May(Right::See), cancel::cancel);
 }
 
+/// The query parameter of a route whose conditions are written as JSON.
 #[derive(Debug, Deserialize)]
-struct QueueParameters {
-    /// A [`JobQuery`] as JSON.
+pub(in crate::api::native) struct JsonParameter {
     query: Option<String>,
+}
+
+impl JsonParameter {
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        let text = self.query.as_deref().unwrap_or("{}");
+        serde_json::from_str(text).map_err(|error| {
+            Error::query(Code::InvalidQueryParameterValue, "query", text, error.to_string())
+        })
+    }
 }
 
 async fn list_jobs(
     caller: BatchCaller,
-    parameters: web::Query<QueueParameters>,
+    parameter: web::Query<JsonParameter>,
     api: web::Data<BatchApi>,
 ) -> Result<JobPage, Error> {
-    let text = parameters.query.as_deref().unwrap_or("{}");
-    let query: JobQuery = serde_json::from_str(text).map_err(|error| {
-        Error::query(Code::InvalidQueryParameterValue, "query", text, error.to_string())
-    })?;
+    let query: JobQuery = parameter.parse()?;
 
     // Catch up with the leader, so that the response includes a job that was just submitted.
     api.engine.linearize().await?;
@@ -102,14 +109,15 @@ pub(crate) async fn build_page(
                 job
             };
 
-            let mut view = job_view(cluster, caller, &cluster.with_retries(job));
+            let may_read = caller.may_read(cluster, job.id.as_str());
+            let mut view = view_with_settings(cluster, job, may_read);
             if view.active > 0 {
                 let forecast = forecast.get_or_init(|| Forecast::compute(cluster, clock::wall()));
                 let start = forecast.reservation(job.key).and_then(|reservation| reservation.start);
                 view.starts_at = start.map(|at| at.0).or(view.starts_at);
                 view.is_behind = forecast.is_behind(cluster, job);
             }
-            Some((job.key, view, caller.may_read(cluster, job.id.as_str())))
+            Some((job.key, view, may_read))
         };
         let Some((key, mut job, may_read)) = engine.read(read_job) else { continue };
 
@@ -145,26 +153,16 @@ pub(crate) async fn build_page(
     Ok(JobPage { now: clock::wall().0, ..page })
 }
 
-/// Builds the view of a job without its tasks, limited to the fields that the caller may see.
-fn job_view(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> JobView {
-    let may_read = caller.may_read(cluster, job.id.as_str());
+/// Builds the view of a job with what it asks for, as far as the caller may see that.
+fn view_with_settings(cluster: &Cluster, job: &JobRecord, may_read: bool) -> JobView {
+    let view = job_view(cluster, job, may_read);
+    let job = &*cluster.with_retries(job);
     let request = job.spec.request.as_deref();
     let resources = request.map(|request| request.resources).unwrap_or_default();
     let metadata = job.spec.metadata.iter().filter(|_| may_read);
     let options = job.spec.slurm_options();
-    let counts = cluster.task_counts(job);
 
     JobView {
-        number: job.key.0.into(),
-        id: job.id.to_string(),
-        name: visible_name(cluster, caller, job).to_owned(),
-        owner: cluster.owner(job.key).map(str::to_owned),
-        pool: job.spec.pool.to_string(),
-        state: job.state,
-        standing: super::jobs::job_status(cluster, job),
-        priority: job.spec.priority.into(),
-        created: job.created.0,
-        ended: job.ended.map(|ended| ended.0),
         max_parallel_tasks: job.spec.max_parallel_tasks.into(),
         cores: resources.cores,
         memory_mib: resources.memory_mib,
@@ -180,38 +178,17 @@ fn job_view(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> JobView
         eligible: cluster.eligible_since(job.key).map(|at| at.0),
         ranks: request.and_then(|request| request.ranks),
         is_preemptible: request.is_some_and(|request| request.is_preemptible),
-        is_behind: false,
-        wait_detail: None,
         has_snapshot: job.spec.snapshot.is_some(),
         runs_once: job.spec.faults.runs_once,
         start: cluster.start_conditions(job).into_owned(),
-        hosts: job.spec.others.get("hosts"),
+        hosts: job.spec.others.hosts().cloned(),
         after: cluster.awaited_jobs(job).iter().map(|other| other.key.0.into()).collect(),
         metadata: metadata.map(|item| (item.name.clone(), item.value.clone())).collect(),
         array: options.as_ref().and_then(|options| options.array.as_deref().cloned()),
         slurm: options
             .map(|options| if may_read { options.into_owned() } else { options.outline() }),
-        active: counts.active,
-        running: counts.running,
-        succeeded: counts.succeeded,
-        failed: counts.failed,
-        tasks: Vec::new(),
-        waiting: Vec::new(),
-        starting: Vec::new(),
-        omitted: 0,
+        ..view
     }
-}
-
-/// Returns the job name that the caller may see. A caller without read access gets the id instead,
-/// except for a Slurm job, whose id contains the name anyway.
-pub(in crate::api::native) fn visible_name<'a>(
-    cluster: &'a Cluster,
-    caller: &BatchCaller,
-    job: &'a JobRecord,
-) -> &'a str {
-    let is_visible =
-        job.spec.slurm_options().is_some() || caller.may_read(cluster, job.id.as_str());
-    cluster.job_name(job.key).filter(|_| is_visible).unwrap_or(job.id.as_str())
 }
 
 fn array_number(task: &TaskRecord) -> Option<u32> {
@@ -274,7 +251,8 @@ async fn add_tasks(
                 }
                 _ => {
                     attempts.push((task.key, task.attempt));
-                    view.tasks.push(task_view(cluster, task));
+                    let results = results_report(cluster, task);
+                    view.tasks.push(TaskView { results, ..task_view(cluster, task) });
                 }
             }
 
@@ -352,69 +330,10 @@ impl WaitingRanges {
     }
 }
 
-/// Whether the task still counts as ending. It does so until its files are copied to the
-/// submitter's folder, because workflow tools read the files as soon as a task has ended.
-fn is_ending(cluster: &Cluster, task: &TaskRecord) -> bool {
-    task.ending == Some(AwaitedEnd::Closed)
-        || (task.state() == TaskState::Completed && cluster.is_delivering(task.job, Some(task)))
-}
-
-fn task_view(cluster: &Cluster, task: &TaskRecord) -> TaskView {
-    let node = task.last_node.filter(|_| task.state() != TaskState::Active);
-    let host_name = |node| inspect::machine_name(cluster, node);
-    let host = node.map(host_name);
-    let job = cluster.job(task.job);
-    let remote_subtasks = cluster
-        .subtasks_of(task.key)
-        .filter(|subtask| node.is_some_and(|first| first != subtask.node));
-    let nodes: Vec<_> =
-        node.into_iter().chain(remote_subtasks.map(|subtask| subtask.node)).collect();
-
-    let is_exclusive =
-        job.and_then(|job| job.spec.request.as_ref()).is_some_and(|request| request.is_exclusive);
-    let cores_on = |node: &_| cluster.grant_of(task.key, Some(*node)).resources.cores;
-    let is_completed = task.state() == TaskState::Completed;
-    let failure = task.failure.as_deref();
-
-    TaskView {
-        task: task.id.to_string(),
-        state: task.state(),
-        is_ending: is_ending(cluster, task),
-        result: failure.filter(|_| is_completed).map(failure_cause),
-        is_preempted: is_completed && failure.is_some_and(FailureInfo::is_preemption),
-        exit_code: task.exit_code.filter(|_| is_completed),
-        host,
-        started: task.started.filter(|_| node.is_some()).map(|at| at.0),
-        ended: task.ended.filter(|_| is_completed).map(|at| at.0),
-        requeues: cluster.restart_count(task),
-        restart_cause: cluster.restart_cause(task.key),
-        hosts: nodes.iter().filter(|_| nodes.len() > 1).map(|node| host_name(*node)).collect(),
-        parts: nodes
-            .iter()
-            .filter_map(|node| Some(cluster.part_on(task.key, *node)?.resources))
-            .collect(),
-        cores: (is_exclusive && node.is_some()).then(|| nodes.iter().map(cores_on).sum()),
-        retry: job.filter(|job| job.spec.retry_of.is_some()).map(|job| job.id.to_string()),
-        results: job
-            .filter(|job| job.spec.snapshot.is_some())
-            .and_then(|job| cluster.results_report(job.first_run(), Some(&task.id), clock::wall()))
-            .map(Box::new),
-        ..TaskView::default()
-    }
-}
-
-/// Classifies a task's failure.
-fn failure_cause(failure: &FailureInfo) -> FailureCause {
-    match failure.code.as_str() {
-        "FailureExitCode" => FailureCause::ExitCode,
-        "TaskOverMemory" => FailureCause::Memory,
-        "TaskEnded" if failure.end_cause() == Some(EndCause::TimeLimit) => FailureCause::WallClock,
-        "TaskEnded" | FailureInfo::SKIPPED => FailureCause::Ended,
-        "MaxInternalRetryCountReached" | FailureInfo::INTERRUPTED | FailureInfo::POWER_CUT => {
-            FailureCause::Host
-        }
-        _ => FailureCause::Start,
-    }
+/// What has happened to the files that a task wrote in a snapshot.
+fn results_report(cluster: &Cluster, task: &TaskRecord) -> Option<Box<ResultsReport>> {
+    let run = cluster.job(task.job).filter(|run| run.spec.snapshot.is_some())?;
+    cluster.results_report(run.first_run(), Some(&task.id), clock::wall()).map(Box::new)
 }
 
 fn wait_detail(cluster: &Cluster, task: &TaskRecord, reason: &WaitReason) -> Option<WaitDetail> {
@@ -481,19 +400,5 @@ mod tests {
         ranges.add(4, WaitCause::Backoff);
         let ends: Vec<_> = ranges.0.values().map(|range| (range.first, range.last)).collect();
         assert_eq!(ends, [(1, 3), (4, 4), (7, 7), (9, 11)]);
-    }
-
-    #[test]
-    fn failures_have_a_word() {
-        for (failure, expected) in [
-            (FailureInfo::exit_code(3), FailureCause::ExitCode),
-            (FailureInfo::wall_clock(), FailureCause::WallClock),
-            (FailureInfo::wall_clock().with("SubtaskId", "1"), FailureCause::WallClock),
-            (FailureInfo::ended_by_user(), FailureCause::Ended),
-            (FailureInfo::over_memory(2, 1), FailureCause::Memory),
-            (FailureInfo::user("CommandProgramNotFound", ""), FailureCause::Start),
-        ] {
-            assert_eq!(failure_cause(&failure), expected);
-        }
     }
 }

@@ -6,7 +6,7 @@ use super::{changed_inputs, moves, name_claim, obsolete, stored};
 use crate::api::batch::{BatchApi, BatchCaller};
 use crate::api::error::{Code, Error};
 use crate::api::native::file_storage::results_container;
-use crate::api::native::task_details::task_table;
+use crate::api::native::task_details::task_views;
 use crate::api::retries;
 use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::earlier_stages::{AwaitedJobs, EarlierStages};
@@ -28,7 +28,7 @@ use lote_api::stored_jobs::pruning::{PruneObstacle, is_prunable};
 use lote_api::stored_jobs::recipe::Recipe;
 use lote_api::stored_jobs::resume::{JobEvidence, ResumePlan, RunReason, abandoned_tasks};
 use lote_api::stored_jobs::state::Verdict;
-use lote_api::task_details::task_table::TaskRow;
+use lote_api::task_details::task_views::TaskView;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::JobId;
 use lote_types::spec::DependencyEvent;
@@ -307,12 +307,12 @@ fn name_skipped_jobs(reader: &StageReader<'_>, recipe: &Recipe) -> Vec<String> {
     })
 }
 
-fn task_rows(reader: &StageReader<'_>, job: &str) -> Result<Vec<TaskRow>, Error> {
+fn task_rows(reader: &StageReader<'_>, job: &str) -> Result<Vec<TaskView>, Error> {
     let mut tasks = Vec::new();
     let mut after = None;
     loop {
         let engine = reader.storage.engine;
-        let page = task_table::build_page(engine, reader.caller, job, after.as_deref())?;
+        let page = task_views::table_page(engine, reader.caller, job, after)?;
         tasks.extend(page.tasks);
         after = page.next;
         if after.is_none() {

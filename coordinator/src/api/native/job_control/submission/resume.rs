@@ -7,12 +7,12 @@ use super::specs::SubmissionSpecs;
 use crate::api::batch::access::AccessProperties;
 use crate::api::batch::{BatchApi, BatchCaller, lookup};
 use crate::api::error::{Code, Error};
-use crate::api::native::task_details::task_table::task_status;
+use crate::api::native::task_details::task_views::task_status;
 use crate::api::retries::{self, RerunKind};
 use crate::engine::Engine;
 use actix_web::web;
 use lote_api::job_control::submission::{NextRun, Submission, SubmissionTasks, SuccessfulRun};
-use lote_api::task_details::task_table::TaskStatus;
+use lote_api::task_details::task_views::TaskStatus;
 use lote_core::state::{Cluster, HostState, JobRecord, RETRIES_MAX};
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::model::{EnvironmentSetting, FILES_METADATA, JobState, TaskId, TaskKey};
@@ -20,9 +20,6 @@ use lote_types::spec::stored_job::StoredJob;
 use lote_types::spec::{JobSpec, TaskSpec};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-
-/// The properties that later runs inherit from the job's first run.
-const INHERITED_PROPERTIES: [&str; 2] = ["share", "keep"];
 
 fn cannot_resume(job: &str, reason: &str) -> Error {
     Error::new(Code::OperationInvalidForCurrentState)
@@ -223,17 +220,22 @@ pub(super) fn attach(
         return Err(cannot_resume(id, reason));
     }
 
-    for name in INHERITED_PROPERTIES {
-        if job.spec.others.get(name) == Some(true) {
-            run.others.set(name, true.into());
-        } else if run.others.get(name) == Some(true) {
-            return Err(cannot_resume(
-                id,
-                &format!(
-                    "--{name} applies to the whole job; run `lote job set {id} --{name} true` first"
-                ),
-            ));
-        }
+    // Later runs inherit `--share` and `--keep` from the job's first run.
+    let refuse_option = |name: &str| {
+        let reason = format!(
+            "--{name} applies to the whole job; run `lote job set {id} --{name} true` first"
+        );
+        Err(cannot_resume(id, &reason))
+    };
+    if job.spec.others.is_shared() {
+        run.others.mark_shared();
+    } else if run.others.is_shared() {
+        return refuse_option("share");
+    }
+    if job.is_kept() {
+        run.others.mark_kept();
+    } else if run.others.is_kept() {
+        return refuse_option("keep");
     }
 
     (run.retry_of, run.is_resumed) = (Some(job.key), true);

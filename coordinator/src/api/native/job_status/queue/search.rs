@@ -4,6 +4,7 @@
 //! search therefore moves to a place that the search has yet to reach, and is not missed.
 
 use crate::api::batch::BatchCaller;
+use crate::api::native::job_status::job_views::visible_name;
 use crate::api::native::job_status::jobs::has_status;
 use crate::engine::Engine;
 use lote_api::job_status::job_filter::{JobCursor, QueueFilter};
@@ -155,7 +156,7 @@ fn matches_filter(
         None => job.spec.slurm_options().is_some_and(|order| filter.users.contains(&order.user)),
     };
     let matches_name = || {
-        let name = super::visible_name(cluster, caller, job);
+        let name = visible_name(cluster, caller, job);
         filter.names.iter().any(|candidate| candidate == name)
     };
 
