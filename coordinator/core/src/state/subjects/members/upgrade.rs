@@ -4,7 +4,7 @@ use super::Members;
 use crate::state::applying::apply_context::ApplyContext;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::persistence::keys;
-use crate::state::persistence::stored_row::{HOLD_ROW, REHEARSAL_ROW, VERSION_ROW};
+use crate::state::persistence::stored_row::{HOLD_ROW, VERSION_ROW};
 use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -60,6 +60,8 @@ impl Members {
 
     #[cfg(debug_assertions)]
     pub fn rehearse(&mut self, context: &mut ApplyContext, software: &str) -> Reply {
+        use crate::state::persistence::stored_row::REHEARSAL_ROW;
+
         context.put(keys::upgrade(REHEARSAL_ROW), &software.to_owned());
         self.upgrade.rehearsed = Some(software.to_owned());
         Ok(CommandOutcome::Done)
