@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
+use lote_api::routes::{ByteStream, RouteRequest};
 use lote_api::task_details::websocket_fragments::Fragments;
 use lote_shared::sign_in::CoordinatorUrls;
 use reqwest::{Method, Upgraded};
@@ -46,9 +47,10 @@ pub enum WebSocketMessage {
 impl Client {
     pub fn socket<'a>(
         &'a self,
-        path: &'a str,
+        request: &'a RouteRequest<(), ByteStream>,
     ) -> BoxFuture<'a, anyhow::Result<(WebSocketSender, WebSocketReceiver)>> {
         Box::pin(async move {
+            let path = request.encoded().path.as_str();
             let call = |endpoints: CoordinatorUrls| async move {
                 with_response_timeout(&endpoints, self.open_socket(&endpoints, path)).await
             };

@@ -6,7 +6,7 @@ use actix_http::ws::Message;
 use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
-use lote_api::routes;
+use lote_api::routes::{self, ByteStream, RouteRequest};
 use lote_client::Client;
 use lote_client::connection::websocket::{
     WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
@@ -82,7 +82,7 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
         return relay_stdio(&client, job, task, *remote).await;
     }
 
-    let path = port_path(job, task, *remote);
+    let request = port_request(job, task, *remote);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *local)).await.with_context(|| {
         format!(
             "could not listen on local port {local} (to use another port, run `lote forward {job} \
@@ -100,17 +100,17 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
     loop {
         let (connection, peer) = listener.accept().await?;
         let client = client.clone();
-        let path = path.clone();
+        let request = request.clone();
         tokio::spawn(async move {
-            if let Err(error) = serve(&client, &path, connection, peer).await {
+            if let Err(error) = serve(&client, &request, connection, peer).await {
                 note!("{}", api_error::format_error(&error));
             }
         });
     }
 }
 
-fn port_path(job: &str, task: &str, port: u16) -> String {
-    routes::TASK_PORT.at([job, task, &port.to_string()]).path()
+fn port_request(job: &str, task: &str, port: u16) -> RouteRequest<(), ByteStream> {
+    routes::TASK_PORT.at([job, task, &port.to_string()])
 }
 
 /// Connects standard input and output to a port on a task's machine.
@@ -119,7 +119,7 @@ pub async fn relay_stdio(client: &Client, job: &str, task: &str, port: u16) -> a
     let input = futures::stream::poll_fn(move |context| input.poll_recv(context));
     let reader = StreamReader::new(input.map(|piece| Ok::<Bytes, io::Error>(piece.into())));
 
-    let socket = client.socket(&port_path(job, task, port)).await?;
+    let socket = client.socket(&port_request(job, task, port)).await?;
     let relayed = relay(socket, reader, tokio::io::stdout()).await;
     // The socket's errors have another type, and reading the input cannot fail.
     relayed.or_else(|error| Err(Output::record_failure(error.downcast()?).into()))
@@ -127,7 +127,7 @@ pub async fn relay_stdio(client: &Client, job: &str, task: &str, port: u16) -> a
 
 async fn serve(
     client: &Client,
-    path: &str,
+    request: &RouteRequest<(), ByteStream>,
     connection: TcpStream,
     peer: SocketAddr,
 ) -> anyhow::Result<()> {
@@ -139,7 +139,7 @@ async fn serve(
 
     let _ = connection.set_nodelay(true);
     let (reader, writer) = connection.into_split();
-    relay(client.socket(path).await?, reader, writer).await
+    relay(client.socket(request).await?, reader, writer).await
 }
 
 /// Carries bytes in both directions until the task's side ends.

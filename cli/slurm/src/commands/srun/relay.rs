@@ -6,7 +6,7 @@ use crate::invocation::{self, SlurmInvocation};
 use crate::selection::JobSelection;
 use anyhow::{Context, anyhow, bail};
 use lote_api::job_status::job_filter::TaskDetail;
-use lote_api::routes;
+use lote_api::routes::{self, ByteStream, RouteRequest};
 use lote_client::Client;
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
 use lote_jobs::shell::forward::relay;
@@ -31,12 +31,12 @@ pub fn to_first_machine(invocation: &SlurmInvocation, agent: &str) -> anyhow::Re
 
 /// Relays from outside the job, through a coordinator.
 pub fn into_job(invocation: &SlurmInvocation, id: &str) -> anyhow::Result<u8> {
-    let (path, variables) = lote_client::async_runtime::block_on_current_thread(async {
+    let (request, variables) = lote_client::async_runtime::block_on_current_thread(async {
         let client = invocation::client()?;
         // As with `sbatch`, the cluster's keys are left out of the environment.
         let variables = PlaceArguments::for_sbatch(".".into(), ["ALL"].into_iter())
             .environment(&client.secret())?;
-        anyhow::Ok((find_socket_path(&client, id).await?, variables))
+        anyhow::Ok((build_socket_request(&client, id).await?, variables))
     })??;
 
     let variables =
@@ -46,7 +46,7 @@ pub fn into_job(invocation: &SlurmInvocation, id: &str) -> anyhow::Result<u8> {
     let signals = BlockedSignals::hold();
     let host = format!("job {id}");
     lote_client::async_runtime::block_on_current_thread(async {
-        let socket = invocation::client()?.socket(&path).await?;
+        let socket = invocation::client()?.socket(&request).await?;
         let (ours, theirs) = UnixStream::pair()?;
         theirs.set_nonblocking(true)?;
         let (read, write) = tokio::net::UnixStream::from_std(theirs)?.into_split();
@@ -61,7 +61,10 @@ pub fn into_job(invocation: &SlurmInvocation, id: &str) -> anyhow::Result<u8> {
     })?
 }
 
-async fn find_socket_path(client: &Client, id: &str) -> anyhow::Result<String> {
+async fn build_socket_request(
+    client: &Client,
+    id: &str,
+) -> anyhow::Result<RouteRequest<(), ByteStream>> {
     let confirm_error =
         |reason: &str| anyhow!("Unable to confirm allocation for job {id}: {reason}");
     let unknown = || confirm_error("Invalid job id specified; check --jobid and SLURM_JOB_ID");
@@ -89,9 +92,9 @@ async fn find_socket_path(client: &Client, id: &str) -> anyhow::Result<String> {
     // Send a local worker's proof of the user's identity if available, and let the coordinator
     // decide whether the job needs the proof.
     Ok(match VouchedSubmitter::find(client).await {
-        Ok(Some(person)) => request.query("voucher", &person.vouched(path).await?).path(),
+        Ok(Some(person)) => request.query("voucher", &person.vouched(path).await?),
         Err(error) if lote_client::is_transient(&error) => return Err(error),
-        Ok(None) | Err(_) => path,
+        Ok(None) | Err(_) => request,
     })
 }
 
