@@ -4,10 +4,10 @@
 //! After a change, every stage would run again.
 
 use anyhow::{Context, ensure};
+use lote_api::job_status::failure_kinds::FailureKind;
 use lote_api::job_status::jobs::FailureSummary;
 use lote_api::stored_jobs::{BASH_PREFIX, IMAGE_PREFIX};
 use lote_files::snapshot::missing_program::is_executable;
-use lote_jobs::follow::failures::lacks_only_results;
 use lote_jobs::submit::LocalJob;
 use lote_jobs::submit::expansion::task_command::note_windows_line_endings;
 use lote_jobs::submit::local_digest::find_programs;
@@ -97,7 +97,7 @@ fn read_script(path: &Path) -> anyhow::Result<Option<String>> {
 
 /// The hint for tasks that have succeeded without making a result.
 pub(crate) fn explain_missing_results(failures: &[FailureSummary]) -> Option<&'static str> {
-    failures.iter().any(lacks_only_results).then_some(
+    failures.iter().any(|row| row.kind() == FailureKind::MissingResults).then_some(
         "only a stored file shows that a task has run; if a task may have no output, let it create \
          an empty one with `touch`",
     )

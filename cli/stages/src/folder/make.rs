@@ -13,6 +13,7 @@ use super::tasks::StageTasks;
 use super::workspace::{JobJournals, Workspace};
 use crate::shell_line::SKIPS_NOTHING;
 use anyhow::Context;
+use lote_api::job_status::failure_kinds::FailureKind;
 use lote_client::common_options::{client, print_json_value};
 use lote_jobs::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
 use lote_jobs::submit::dry_run::print_commands;
@@ -331,7 +332,7 @@ impl Making {
             return Err(Stop::FailedOverFormerFiles { count, job }.into());
         }
 
-        let is_skippable = ended.has_only_failures(|row| row.code == "FailureExitCode");
+        let is_skippable = ended.has_only_failures(|row| row.kind() == FailureKind::ExitCode);
         if !self.stage.skips_failed || !is_skippable {
             if self.stage.skips_failed {
                 note!("{}", SKIPS_NOTHING);

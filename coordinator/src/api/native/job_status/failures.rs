@@ -19,6 +19,11 @@ const PAGE_SIZE: usize = 1_000;
 const EXAMINED_MAX: usize = 2_000;
 /// Maximum number of example tasks named for each failure group.
 const EXAMPLE_TASKS_MAX: usize = 5;
+/// Maximum number of groups whose example tasks get their display names, which are read from disk.
+const NAMED_GROUPS_MAX: usize = 20;
+
+/// The keys of the tasks that the summaries give as examples, by their ids.
+type ExampleKeys = BTreeMap<String, TaskKey>;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -26,13 +31,16 @@ pub fn service(config: &mut web::ServiceConfig) {
     config.serve(routes::FAILED_TASKS, RouteAccess::May(Right::Read), list_tasks);
 }
 
-fn summarize_failures(cluster: &Cluster, job: JobKey) -> FailureGroupList {
+fn summarize_failures(cluster: &Cluster, job: JobKey) -> (FailureGroupList, ExampleKeys) {
+    let mut examples = ExampleKeys::new();
     let failed = cluster.job(job).map_or(0, |job| cluster.latest_counts(job).failed);
     let summaries = cluster.failure_groups(job).map(|(number, group, count)| {
         let tasks: Vec<_> = cluster
             .tasks_in_failure_group(job, number, TaskKey::default())
             .take(EXAMPLE_TASKS_MAX)
             .collect();
+        examples.extend(tasks.iter().map(|task| (task.id.to_string(), task.key)));
+
         FailureSummary {
             group: number,
             count,
@@ -50,13 +58,21 @@ fn summarize_failures(cluster: &Cluster, job: JobKey) -> FailureGroupList {
     let mut groups: Vec<FailureSummary> = summaries.collect();
     groups.sort_by_key(|group| std::cmp::Reverse(group.count));
     let grouped: u64 = groups.iter().map(|group| group.count).sum();
-    let ungrouped = if grouped < failed { summarize_ungrouped(cluster, job) } else { Vec::new() };
-    FailureGroupList { failed, groups, ungrouped }
+    let ungrouped = if grouped < failed {
+        summarize_ungrouped(cluster, job, &mut examples)
+    } else {
+        Vec::new()
+    };
+    (FailureGroupList { failed, groups, ungrouped }, examples)
 }
 
 /// A task joins its group when its last output arrives. That never happens if it was cancelled or
 /// ended during an outage, or if the job has too many groups.
-fn summarize_ungrouped(cluster: &Cluster, job: JobKey) -> Vec<FailureSummary> {
+fn summarize_ungrouped(
+    cluster: &Cluster,
+    job: JobKey,
+    examples: &mut ExampleKeys,
+) -> Vec<FailureSummary> {
     let failed = cluster.runs(job).rev().flat_map(|run| cluster.latest_failures(run.key, None));
     let mut tasks: Vec<_> = failed
         .take(EXAMINED_MAX)
@@ -80,9 +96,30 @@ fn summarize_ungrouped(cluster: &Cluster, job: JobKey) -> Vec<FailureSummary> {
         summary.count += 1;
         if summary.tasks.len() < EXAMPLE_TASKS_MAX {
             summary.tasks.push(task.id.to_string());
+            examples.insert(task.id.to_string(), task.key);
         }
     }
     by_cause.into_values().collect()
+}
+
+/// Adds the display names of the example tasks. A task from a list is named after its input.
+fn add_task_names(
+    api: &BatchApi,
+    account: AccountId,
+    list: &mut FailureGroupList,
+    examples: &ExampleKeys,
+) -> Result<(), Error> {
+    for summary in list.groups.iter_mut().chain(&mut list.ungrouped).take(NAMED_GROUPS_MAX) {
+        let mut names = BTreeMap::new();
+        for (id, key) in summary.tasks.iter().filter_map(|id| examples.get_key_value(id)) {
+            // If one task has no name, the job's other tasks have none either.
+            let spec = api.engine.task_spec(account, *key)?;
+            let Some(name) = spec.and_then(|spec| spec.display_name) else { return Ok(()) };
+            names.insert(id.clone(), name);
+        }
+        summary.names = Some(names);
+    }
+    Ok(())
 }
 
 fn has_server_error(task: &TaskRecord) -> bool {
@@ -102,7 +139,9 @@ async fn list_groups(
     api: web::Data<BatchApi>,
 ) -> Result<FailureGroupList, Error> {
     let job = find_job(&api, caller.account, &job)?;
-    Ok(api.engine.read(|cluster| summarize_failures(cluster, job)))
+    let (mut list, examples) = api.engine.read(|cluster| summarize_failures(cluster, job));
+    add_task_names(&api, caller.account, &mut list, &examples)?;
+    Ok(list)
 }
 
 #[derive(Debug, Default, Deserialize)]
