@@ -488,9 +488,9 @@ mod tests {
         let client = || client_of_all(&[&lossy.endpoint, &good.endpoint]).unwrap();
         let terminate = |run| azure_routes::TERMINATE_RUN.at([run]);
         assert!(client().call(terminate("once")).await.is_err());
-        assert_eq!([&lossy, &good].map(|mock| mock.got("POST /jobs/once")), [1, 0]);
+        assert_eq!([&lossy, &good].map(|mock| mock.got("POST /jobs/once/terminate")), [1, 0]);
         client().call(terminate("again").repeatable_if(true)).await.unwrap();
-        assert_eq!([&lossy, &good].map(|mock| mock.got("POST /jobs/again")), [1, 1]);
+        assert_eq!([&lossy, &good].map(|mock| mock.got("POST /jobs/again/terminate")), [1, 1]);
     }
 
     #[tokio::test]
