@@ -167,14 +167,17 @@ def test_a_repaired_job_is_done_and_its_dependents_run(own, lote, tmp_path, mend
     assert lote("job", "retry", job)[1] == f"no task of {job} failed\n"
     # In Azure's interface a completed job stays as it was.
     assert read(own, f"/jobs/{job}/taskcounts")["taskCounts"]["failed"] == 1
+    # Its paths may begin with the account's name, which none of Lote's own routes must hide.
+    for path in ("/jobs", f"/jobs/{job}", f"/jobs/{job}/tasks", f"/jobs/{job}/tasks/2"):
+        assert "odata.metadata" in read(own, f"/lote{path}"), path
     assert read(own, f"/jobs/{job}-retry-1/tasks/2")["executionInfo"]["result"] == "success"
 
     # Lote's own routes join the runs, unless a request asks for one of them.
-    view = read(own, f"/lote/jobs/{job}")
+    view = read(own, f"/lote/views/jobs/{job}")
     assert (view["failed"], [run["counts"]["failed"] for run in view["runs"]]) == (0, [1, 0])
-    assert [task["run"] for task in read(own, f"/lote/jobs/{job}/tasks")["tasks"]] == [job, f"{job}-retry-1", job]
-    first = RawBatch(own.endpoints).send("GET", f"/lote/jobs/{job}/tasks/2", query={"onlyThisRun": "true"}).json()
-    assert (first["status"], read(own, f"/lote/jobs/{job}/tasks/2")["status"]) == ("failed", "done")
+    assert [task["run"] for task in read(own, f"/lote/views/jobs/{job}/tasks")["tasks"]] == [job, f"{job}-retry-1", job]
+    first = RawBatch(own.endpoints).send("GET", f"/lote/views/jobs/{job}/tasks/2", query={"onlyThisRun": "true"}).json()
+    assert (first["status"], read(own, f"/lote/views/jobs/{job}/tasks/2")["status"]) == ("failed", "done")
     printed = json.loads(lote("job", "tasks", job, "--output", "json")[1])["tasks"]
     assert [task["id"] for task in printed] == ["1", "3", "2"]
     assert printed[2].items() <= read(own, f"/jobs/{job}-retry-1/tasks/2").items()
@@ -184,7 +187,7 @@ def test_a_large_retry_is_held_and_cancelled_by_the_name_of_its_job(own, lote, g
     submit(lote, "large", "--hold", "--array", "1-3000:2,7000", "--", *gate.words)
     lote("job", "cancel", "large")
     assert "job large-retry-1: retrying 1501 of its tasks" in lote("job", "retry", "large")[1]
-    wait_for("its tasks", lambda: read(own, "/lote/jobs/large")["running"] > 0)
+    wait_for("its tasks", lambda: read(own, "/lote/views/jobs/large")["running"] > 0)
     assert read(own, "/jobs/large-retry-1/tasks/2999")["commandLine"] == gate.wait
     assert lote("job", "retry", "large")[1] == "no task of large failed\n"
     assert lote("job", "hold", "large")[0] == 0

@@ -223,9 +223,10 @@ routes! {
     RETENTION: Get "/lote/retention", () => JobRetention, Repeatable;
     SET_RETENTION: Post "/lote/retention", RetentionBody => Value, Once;
 
-    // Finding jobs, and why they wait or fail.
-    NEWEST_JOBS: Get "/lote/jobs", () => NewestJobs, Repeatable;
-    JOB_VIEW: Get "/lote/jobs/{job}", () => JobView, Repeatable;
+    // Finding jobs, and why they wait or fail. The views are not at `/lote/jobs`, because that
+    // is Azure's `/jobs` with the account's name before it.
+    NEWEST_JOBS: Get "/lote/views/jobs", () => NewestJobs, Repeatable;
+    JOB_VIEW: Get "/lote/views/jobs/{job}", () => JobView, Repeatable;
     INSPECT_JOB: Get "/lote/inspect/jobs/{job}/view", () => JobInspection, Repeatable;
     LIST_JOBS: Get "/lote/queue/jobs", () => JobPage, Repeatable;
     MATCH_JOB_NAME: Get "/lote/job-matches", () => JobMatches, Repeatable;
@@ -236,8 +237,8 @@ routes! {
     EVENTS: Get "/lote/events", () => EventPage, Repeatable;
 
     // Single tasks, their attempts, and access to running ones.
-    LIST_TASKS: Get "/lote/jobs/{job}/tasks", () => TaskPage, Repeatable;
-    TASK_VIEW: Get "/lote/jobs/{job}/tasks/{task}", () => TaskView, Repeatable;
+    LIST_TASKS: Get "/lote/views/jobs/{job}/tasks", () => TaskPage, Repeatable;
+    TASK_VIEW: Get "/lote/views/jobs/{job}/tasks/{task}", () => TaskView, Repeatable;
     INSPECT_TASK: Get "/lote/inspect/tasks/{job}/{task}/view", () => TaskInspection, Repeatable;
     JOB_USAGE: Get "/lote/jobs/{job}/use", () => JobUse, Repeatable;
     TASK_USAGE: Get "/lote/jobs/{job}/tasks/{task}/use", () => Vec<MachineUse>, Repeatable;

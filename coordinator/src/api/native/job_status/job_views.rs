@@ -1,5 +1,5 @@
-//! Builds the view of a job, and serves it at `/lote/jobs/{job}`. Every answer that has a job
-//! begins with [`job_view`], so that they all join its runs in the same way.
+//! Builds the view of a job, and serves it at `/lote/views/jobs/{job}`. Every answer that has a
+//! job begins with [`job_view`], so that they all join its runs in the same way.
 
 use super::job_overview;
 use super::jobs::{is_rest_held, job_status};

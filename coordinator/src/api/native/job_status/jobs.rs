@@ -1,4 +1,4 @@
-//! `/lote/jobs`: the jobs of an account, the newest first, for `lote job list`.
+//! `/lote/views/jobs`: the jobs of an account, the newest first, for `lote job list`.
 //!
 //! The console's job list and `lote status` also use this module.
 

@@ -1,5 +1,6 @@
-//! Builds the view of a task, and serves it at `/lote/jobs/{job}/tasks`, singly or in pages. A task
-//! is taken from the latest run of its job that has it, unless the request asks for one run alone.
+//! Builds the view of a task, and serves it at `/lote/views/jobs/{job}/tasks`, singly or in pages.
+//! A task is taken from the latest run of its job that has it, unless the request asks for one run
+//! alone.
 
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::record_copies::TaskWithSpec;
