@@ -16,8 +16,8 @@
 macro_rules! stored_as_text {
     ($spec:ident) => {
         impl $spec {
-            // The two JSON conversions are not generic, so they compile here, at the opt-level of the
-            // type's crate, not in every caller.
+            // The two JSON conversions are not generic, so they compile here, at the opt-level of
+            // the type's crate, not in every caller.
             fn to_text(&self) -> serde_json::Result<String> {
                 serde_json::to_string(self)
             }
