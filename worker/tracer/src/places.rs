@@ -51,7 +51,7 @@ pub struct Places {
     /// The first folder that has a path decides its area. `None` leaves the path out.
     areas: Vec<(Vec<u8>, Option<Area>)>,
     pub temporary_folders: Vec<Vec<u8>>,
-    /// The folders of the task's `PATH`.
+    /// The folders of the task's `PATH`, apart from the worker's own.
     pub search_folders: Vec<PathBuf>,
 }
 
@@ -87,13 +87,20 @@ impl Places {
         areas.extend(named.map(|path| (path.into_os_string().into_vec(), Some(Area::Machine))));
         areas.extend(SYSTEM_AREAS.map(|(folder, area)| (folder.into(), area)));
 
+        // The default `PATH` ends with the task's folder. Its inputs are no commands, and their
+        // paths would give each task a list of its own.
+        let mut search_folders = lote_reads::disk::search_folders(&task.search_path);
+        if let Some(worker_folder) = &settings.worker_folder {
+            search_folders.retain(|folder| !folder.starts_with(worker_folder));
+        }
+
         let temporary_folders = TEMPORARY_FOLDERS.map(Vec::from).into_iter();
         Places {
             task_folder,
             home,
             areas,
             temporary_folders: temporary_folders.chain(own_temporary_folder).collect(),
-            search_folders: lote_reads::disk::search_folders(&task.search_path),
+            search_folders,
         }
     }
 

@@ -24,7 +24,9 @@ impl Task {
             worker_folder: Some(root.join("worker")),
             ..TraceSettings::default()
         };
-        let recorder = Recorder::new(&settings, &TaskDescription::default(), TaskRoot::default());
+        let search_path = format!("{0}/v1:{0}/worker/wd", root.display());
+        let description = TaskDescription { search_path, ..TaskDescription::default() };
+        let recorder = Recorder::new(&settings, &description, TaskRoot::default());
         Task { root: format!("{}/", root.display()), recorder, _folder: folder }
     }
 
@@ -62,6 +64,14 @@ fn paths_are_recorded_without_links_and_with_the_links_on_their_way() {
         task.read(name);
     }
     assert_eq!(task.entries(), "~/latest:Link ~/new/deep/x:Missing ~/v1/a:File input:Present");
+}
+
+#[test]
+fn an_input_is_no_command_although_its_folder_is_in_the_path() {
+    let mut task = Task::new();
+    task.read("worker/wd/input");
+    task.read("v1/a");
+    assert_eq!(Vec::from_iter(task.recorder.commands.keys()), [b"a"]);
 }
 
 #[test]
