@@ -139,6 +139,7 @@ impl Follower {
             return Ok(());
         }
         self.heed(recorded)?;
+        self.trace_file.reserve_for(self.decoder.witness.version());
 
         if matches!(call, Some(Call::Exit)) {
             self.has_ended |= thread == self.task;

@@ -8,18 +8,34 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 
-/// Room for most traces, which is taken at the start in case the disk fills up.
+/// Room for most traces, which is taken in advance in case the disk fills up.
 const RESERVED_BYTES: u64 = 256 << 10;
+/// A task gets only this much at first, because tmpfs clears every page that it reserves.
+const FIRST_RESERVED_BYTES: u64 = 8 << 10;
+/// The rest is reserved after this many changes of the trace.
+const SMALL_TRACE_CHANGES_MAX: u64 = 32;
 
 pub struct TraceFile {
     file: File,
     has_trace: bool,
+    reserved_bytes: u64,
 }
 
 impl TraceFile {
     pub fn new(descriptor: OwnedFd) -> TraceFile {
-        let _ = rustix::fs::fallocate(&descriptor, FallocateFlags::KEEP_SIZE, 0, RESERVED_BYTES);
-        TraceFile { file: descriptor.into(), has_trace: false }
+        let mut file = TraceFile { file: descriptor.into(), has_trace: false, reserved_bytes: 0 };
+        file.reserve_for(0);
+        file
+    }
+
+    /// Makes room for a trace that has changed this often. A failure shows when it is written.
+    pub fn reserve_for(&mut self, changes: u64) {
+        let is_small = changes <= SMALL_TRACE_CHANGES_MAX;
+        let bytes = if is_small { FIRST_RESERVED_BYTES } else { RESERVED_BYTES };
+        if bytes > self.reserved_bytes {
+            let _ = rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, bytes);
+            self.reserved_bytes = bytes;
+        }
     }
 
     pub fn write(&mut self, trace: &Trace) -> io::Result<()> {

@@ -94,8 +94,28 @@ impl AttemptPlan {
         }
     }
 
+    /// Returns `None` unless the task is observed. Blocks.
+    pub(super) fn read_list(&self) -> Result<Option<[EncodedPart; 2]>, FailureInfo> {
+        let parts = self.list_target().map(|target| self.encode_list(target));
+        parts.transpose().map_err(|error| list_failure(&error))
+    }
+
+    /// Stores the result of [`AttemptPlan::read_list`].
+    pub(super) async fn store_list(
+        &self,
+        store: &ClusterStore,
+        parts: Result<Option<[EncodedPart; 2]>, FailureInfo>,
+        owner: ListOwner,
+    ) -> Result<Option<ListId>, FailureInfo> {
+        let Some((target, parts)) = self.list_target().zip(parts?) else { return Ok(None) };
+
+        let lists = &self.host.read_lists;
+        let stored = lists.store(store, target, parts, owner, self.producer(), self.host.retries);
+        stored.await.map(Some).map_err(|error| list_failure(&error))
+    }
+
     /// Returns the common and the own part of the task's list. Blocks.
-    fn read_list(&self, target: &ListTarget) -> io::Result<[EncodedPart; 2]> {
+    fn encode_list(&self, target: &ListTarget) -> io::Result<[EncodedPart; 2]> {
         let trace = match self.read_trace() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let unexplained = || Trace::BlindForNow("its tracer did not start".to_owned());
@@ -247,31 +267,9 @@ impl AttemptActor {
         };
         ProcessEnd::Disturbed { why: why.to_owned(), survivors: *survivors }
     }
+}
 
-    /// Returns the work that stores the task's list. It yields `None` unless the task is observed.
-    pub(super) fn store_read_list(
-        &self,
-        store: ClusterStore,
-        owner: ListOwner,
-    ) -> impl Future<Output = Result<Option<ListId>, FailureInfo>> + use<> {
-        let observed = self.plan.list_target().map(|target| (self.plan.clone(), target.clone()));
-        let failure = |error: &dyn std::error::Error| {
-            let message = format!("the list of what the task has read was not stored: {error}");
-            FailureInfo::server("FileUploadMiscError", message)
-        };
-
-        async move {
-            let Some((plan, target)) = observed else { return Ok(None) };
-            let host = Arc::clone(&plan.host);
-            let producer = plan.producer();
-
-            let read = move || plan.read_list(&target).map(|parts| (parts, target));
-            let read = crate::spans::spawn_blocking(read).await.map_err(|error| failure(&error))?;
-            let (parts, target) = read.map_err(|error| failure(&error))?;
-
-            let stored =
-                host.read_lists.store(&store, &target, parts, owner, producer, host.retries);
-            stored.await.map(Some).map_err(|error| failure(&error))
-        }
-    }
+fn list_failure(error: &dyn std::error::Error) -> FailureInfo {
+    let message = format!("the list of what the task has read was not stored: {error}");
+    FailureInfo::server("FileUploadMiscError", message)
 }

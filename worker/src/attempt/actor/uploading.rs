@@ -1,7 +1,7 @@
 //! Uploads the output files of an attempt whose process has ended.
 
 use super::{AttemptActor, AttemptSubject};
-use crate::attempt::read_lists::ListOwner;
+use crate::attempt::read_lists::{EncodedPart, ListOwner};
 use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::upload::{self, PreparedUploads, ReadPermissions, UploadContext};
 use crate::spans::spawn_blocking;
@@ -15,6 +15,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 struct FoundResults {
+    /// What an observed task has read.
+    list: Result<Option<[EncodedPart; 2]>, FailureInfo>,
     uploads: PreparedUploads,
     /// Whether the attempt may free its slots at once.
     are_small: bool,
@@ -37,7 +39,7 @@ impl AttemptActor {
 
         let retries = self.host.retries;
         let paths = self.plan.subject.stamped_inputs().map(|inputs| inputs.paths);
-        let store_list = self.store_read_list(store.clone(), ListOwner::Results);
+        let plan = self.plan.clone();
         let has_project = self.has_project();
         let find = self.find_results(files.clone(), context.clone(), rules.clone());
         let found_small = self.await_small_results(ctx);
@@ -49,16 +51,17 @@ impl AttemptActor {
                 return Ok(Some(failure));
             }
 
-            let extras = match store_list.await {
-                Ok(reads) => StampExtras { input_paths: paths, reads, ..StampExtras::default() },
-                Err(failure) => return Ok(Some(failure)),
-            };
-
-            let FoundResults { uploads, are_small, mounted } =
+            let FoundResults { list, uploads, are_small, mounted } =
                 spawn_blocking(find).await.map_err(|join_error| join_error.to_string())?;
             if are_small && found_small.send(()).is_ok() {
                 store.wait_for_fuller_batches();
             }
+
+            // The results name their list, so it has to be stored first.
+            let extras = match plan.store_list(&store, list, ListOwner::Results).await {
+                Ok(reads) => StampExtras { input_paths: paths, reads, ..StampExtras::default() },
+                Err(failure) => return Ok(Some(failure)),
+            };
 
             let files: Vec<&OutputFile> = files.iter().collect();
             let uploading =
@@ -71,9 +74,17 @@ impl AttemptActor {
     /// Lets the client say which of its user's files a failed task has lacked.
     fn upload_failed_reads(&mut self, ctx: &mut Context<Self>) {
         let store = self.store();
-        let store_list = self.store_read_list(store, ListOwner::FailedTask);
+        let plan = self.plan.clone();
 
-        let work = async move { Ok(store_list.await.err()) };
+        let work = async move {
+            if plan.list_target().is_none() {
+                return Ok(None);
+            }
+
+            let read = spawn_blocking(move || (plan.read_list(), plan));
+            let (list, plan) = read.await.map_err(|join_error| join_error.to_string())?;
+            Ok(plan.store_list(&store, list, ListOwner::FailedTask).await.err())
+        };
         self.cancellable = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
     }
 
@@ -89,7 +100,12 @@ impl AttemptActor {
         move || {
             let uploads = PreparedUploads::new(&files, &context, &rules);
             let are_small = check_small.is_some_and(|check| check(&uploads, &context));
-            FoundResults { uploads, are_small, mounted: plan.check_mounted() }
+            FoundResults {
+                list: plan.read_list(),
+                uploads,
+                are_small,
+                mounted: plan.check_mounted(),
+            }
         }
     }
 

@@ -2,9 +2,13 @@
 //! while they are uploaded.
 
 use super::{OutputMatches, PreparedUploads, UploadContext, find_all};
+use crate::disk::safe_open::open_beneath;
 use lote_shared::protocol_io::data::SMALL_FILE_BYTES_MAX;
 use lote_types::model::{OutputFile, StoreRules};
+use rustix::fs::OFlags;
+use std::fs::File;
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -15,7 +19,7 @@ pub(crate) fn are_private(
     context: &UploadContext,
     rules: &StoreRules,
 ) -> io::Result<bool> {
-    are_matches_private(&find_all(files, context, rules)?, context)
+    Ok(are_matches_private(&find_all(files, context, rules)?, context))
 }
 
 impl PreparedUploads {
@@ -27,25 +31,22 @@ impl PreparedUploads {
         };
 
         let mut results = self.matches.iter().flat_map(|found| &found.items);
-        results.all(|result| is_small(&result.file))
-            && are_matches_private(&self.matches, context).unwrap_or(false)
+        results.all(|result| is_small(&result.file)) && are_matches_private(&self.matches, context)
     }
 }
 
-fn are_matches_private(matches: &[OutputMatches], context: &UploadContext) -> io::Result<bool> {
-    let task_dir = context.directories.directory.canonicalize()?;
-    for result in matches.iter().flat_map(|found| &found.items) {
-        if !is_private(&result.file, &task_dir)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+fn are_matches_private(matches: &[OutputMatches], context: &UploadContext) -> bool {
+    let mut results = matches.iter().flat_map(|found| &found.items);
+    results.all(|result| is_private(&result.file, &context.directories.directory))
 }
 
-fn is_private(path: &Path, task_dir: &Path) -> io::Result<bool> {
-    let real_path = path.canonicalize()?;
-    let metadata = real_path.metadata()?;
-    Ok(real_path.starts_with(task_dir) && metadata.is_file() && metadata.nlink() == 1)
+/// A result that cannot be found is not known to be private. Its upload reports the error.
+fn is_private(path: &Path, task_dir: &Path) -> bool {
+    let Ok(relative) = path.strip_prefix(task_dir) else { return false };
+    let metadata = File::open(task_dir).and_then(|directory| {
+        File::from(open_beneath(directory.as_fd(), relative, OFlags::PATH)?).metadata()
+    });
+    metadata.is_ok_and(|metadata| metadata.is_file() && metadata.nlink() == 1)
 }
 
 #[cfg(test)]
@@ -69,10 +70,10 @@ mod tests {
         fs::hard_link(root.join("other"), task.join("second-name")).unwrap();
 
         for name in ["own", "link-inside"] {
-            assert!(is_private(&task.join(name), &task).unwrap(), "{name}");
+            assert!(is_private(&task.join(name), &task), "{name}");
         }
         for name in ["link-outside", "up/scratch", "second-name"] {
-            assert!(!is_private(&task.join(name), &task).unwrap(), "{name}");
+            assert!(!is_private(&task.join(name), &task), "{name}");
         }
     }
 }
