@@ -107,7 +107,9 @@ class User:
         return run(binary(), *words, cwd=self.folder, env=self.variables())
 
     def variables(self) -> dict[str, str]:
-        return {**os.environ, "LOTE_DATA_DIR": str(self.coordinator.data_dir), "HOME": str(self.folder)}
+        # Only observed tasks would inherit cargo's library path, and search it at each start.
+        inherited = {name: value for name, value in os.environ.items() if name != "LD_LIBRARY_PATH"}
+        return {**inherited, "LOTE_DATA_DIR": str(self.coordinator.data_dir), "HOME": str(self.folder)}
 
     def peak_mib(self, *words: str) -> int:
         """Runs `lote`, and returns the most memory that it had."""
@@ -381,7 +383,9 @@ class Bench:
     def print_costs(self) -> None:
         for build, program in self.programs.items():
             with mock.patch.dict(os.environ, LOTE_BIN=str(program)), task_costs.counted_queue() as queue:
-                for kind in task_costs.KINDS:
+                # Version 19 starts an observed task through its tracer, where strace cannot follow it.
+                kinds = [kind for kind in task_costs.KINDS if kind != "observed" or build == "this build"]
+                for kind in kinds:
                     counts = queue.count_calls(kind) | queue.count_wake_ups(kind)
                     counts["µs of the servers' CPU time"] = queue.measure_cpu_us(kind)
                     print(f"  {build}, {kind}: " + ", ".join(f"{count} {name}" for name, count in counts.items()))

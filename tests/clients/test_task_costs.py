@@ -17,7 +17,10 @@ pytestmark = [
 COSTS = {
     "plain": {FILES_MADE: 4, PATH_CALLS: 11, SYNCS: 2, MESSAGES: 4, THREAD_KINDS: 13, WAKE_UPS: 57},
     "files": {FILES_MADE: 8, PATH_CALLS: 24, SYNCS: 5, MESSAGES: 8, THREAD_KINDS: 13, WAKE_UPS: 92},
+    "observed": {FILES_MADE: 9, PATH_CALLS: 28, SYNCS: 5, MESSAGES: 9, THREAD_KINDS: 14, WAKE_UPS: 112},
 }
+#: Debian 12 needs 236. Most of them follow the task's search for its libraries and its locale.
+OBSERVER_CALLS_MAX = 250
 TRIES = 3
 
 
@@ -32,6 +35,10 @@ def test_a_task_touches_no_more_files(queue, kind):
     counts = queue.count_calls(kind)
     assert 0 < counts[FILES_MADE] <= COSTS[kind][FILES_MADE], counts
     assert 0 < counts[PATH_CALLS] <= COSTS[kind][PATH_CALLS], counts
+
+
+def test_an_observer_makes_no_more_calls(queue):
+    assert 0 < queue.count_observer_calls() <= OBSERVER_CALLS_MAX
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -14,7 +14,7 @@ import subprocess
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
 
@@ -22,7 +22,8 @@ from lote_cluster import Cluster, binary, wait_for
 
 TASKS = 32
 FILE_BYTES = 20_000
-KINDS = ("plain", "files")
+#: An observed task is a task with files, and with default settings.
+KINDS = ("plain", "files", "observed")
 
 FILES_MADE = "files and folders made"
 PATH_CALLS = "calls with a path"
@@ -48,7 +49,7 @@ class CountedQueue:
     def __init__(self, cluster: Cluster):
         self.cluster = cluster
         self.jobs = 0
-        # The tracer's calls depend on the machine's libraries. The bench also counts a release that has no tracer.
+        # The bench also counts releases that observe no task.
         self.unobserved = ["--no-observe"] if "--no-observe" in cluster.lote("submit", "--help") else []
         inputs = cluster.home / "inputs"
         inputs.mkdir()
@@ -69,14 +70,16 @@ class CountedQueue:
             command = [PROGRAM, "if=/dev/null", "status=none"]
         else:
             options = ["--each", "lote:inputs/", "--store", "{}.out", "--store-in", f"lote:results-{self.jobs}"]
-            options += self.unobserved
+            options += [] if kind == "observed" else self.unobserved
             # The job's number makes its results new to the storage.
             command = [PROGRAM, "if={}", "of={}.out", f"skip={self.jobs}", "status=none"]
 
         shell = ["sh", "-c", f'{first_step}; exec "$@"', "sh"] if first_step else []
         submit = [binary(), "submit", f"--data-dir={self.cluster.data_dir}", "-n", f"--id={job}", "--pool=counted"]
         words = [*submit, "--max-parallel=1", *options, "--", *shell, *command]
-        done = subprocess.run(words, capture_output=True, text=True, check=False)
+        # A task inherits these variables, and a locale or a library path would add to its calls.
+        variables = {"PATH": os.defpath, "HOME": str(self.cluster.home)}
+        done = subprocess.run(words, capture_output=True, text=True, check=False, env=variables)
         assert done.returncode == 0, done.stderr
 
         # `lote wait` follows the last tasks closely, and its requests would count as their cost.
@@ -88,13 +91,37 @@ class CountedQueue:
 
     def count_calls(self, kind: str) -> dict[str, int]:
         trace = self.cluster.home / "trace"
-        with traced(self.processes, trace):
+        # A task can have only one tracer, so strace leaves it to its observer.
+        calls = ",".join(["%file", *SYNC_CALLS, *SEND_CALLS])
+        with traced(self.processes, trace, f"--trace={calls}", "--detach-on=execve"):
             self.run_job(kind)
 
         intervals = split_trace(trace.read_text(errors="replace"))
         assert len(intervals) == TASKS - 1, f"{len(intervals) + 1} starts were traced"
         names = (FILES_MADE, PATH_CALLS, SYNCS, MESSAGES)
         return {name: lower_quartile([interval[name] for interval in intervals]) for name in names}
+
+    def count_observer_calls(self) -> int:
+        """All system calls of the observers for one task."""
+        # The first job starts the observers, which then wait for further tasks.
+        self.run_job("observed")
+        observers = find_observers(self.processes)
+
+        trace = self.cluster.home / "observer-trace"
+        with traced(observers, trace):
+            self.run_job("observed")
+
+        # An observer begins each task with `recvmsg`.
+        counts: dict[str, list[int]] = {}
+        for call in filter(None, map(CALL.match, trace.read_text(errors="replace").splitlines())):
+            tasks = counts.setdefault(call["thread"], [])
+            if call["name"] == "recvmsg" or not tasks:
+                tasks.append(0)
+            tasks[-1] += 1
+
+        whole_tasks = [count for tasks in counts.values() for count in tasks[:-1]]
+        assert len(whole_tasks) > TASKS // 2, f"only {len(whole_tasks)} tasks were observed"
+        return lower_quartile(whole_tasks)
 
     def measure_cpu_us(self, kind: str) -> int:
         """The mean CPU time of the servers for one task, with the job's own costs."""
@@ -130,11 +157,20 @@ def counted_queue() -> Iterator[CountedQueue]:
         cluster.remove()
 
 
+def find_observers(parents: list[int]) -> list[int]:
+    observers = []
+    for status in Path("/proc").glob("[0-9]*/status"):
+        with suppress(OSError):
+            fields = dict(re.findall(r"^(\w+):\t(.*)", status.read_text(errors="replace"), re.MULTILINE))
+            if fields["Name"] == "lote-observer" and int(fields["PPid"]) in parents:
+                observers.append(int(fields["Pid"]))
+    return observers
+
+
 @contextmanager
-def traced(processes: list[int], trace: Path) -> Iterator[None]:
-    calls = ",".join(["%file", *SYNC_CALLS, *SEND_CALLS])
+def traced(processes: list[int], trace: Path, *options: str) -> Iterator[None]:
     targets = [f"--attach={pid}" for pid in processes]
-    command = ["strace", "--follow-forks", "--quiet", "--string-limit=0", f"--trace={calls}", f"--output={trace}"]
+    command = ["strace", "--follow-forks", "--quiet", "--string-limit=0", *options, f"--output={trace}"]
 
     def is_attached() -> bool:
         statuses = [status for pid in processes for status in Path(f"/proc/{pid}/task").glob("*/status")]
