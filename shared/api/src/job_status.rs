@@ -1,7 +1,7 @@
 //! Requests and answers that find jobs, and that say how they progress and why they wait or fail.
 
-pub mod failure_kinds;
 pub mod events;
+pub mod failure_kinds;
 pub mod inspect_job_and_task;
 pub mod job_filter;
 pub mod job_mentions;
