@@ -21,6 +21,8 @@ COSTS = {
 }
 #: Debian 12 needs 236. Most of them follow the task's search for its libraries and its locale.
 OBSERVER_CALLS_MAX = 250
+#: On a busy machine an upload is slow, and the worker then checks whether the next task may overlap with it.
+SLOW_UPLOAD_PATH_CALLS = 22
 TRIES = 3
 
 
@@ -34,7 +36,8 @@ def queue():
 def test_a_task_touches_no_more_files(queue, kind):
     counts = queue.count_calls(kind)
     assert 0 < counts[FILES_MADE] <= COSTS[kind][FILES_MADE], counts
-    assert 0 < counts[PATH_CALLS] <= COSTS[kind][PATH_CALLS], counts
+    margin = 0 if kind == "plain" else SLOW_UPLOAD_PATH_CALLS
+    assert 0 < counts[PATH_CALLS] <= COSTS[kind][PATH_CALLS] + margin, counts
 
 
 def test_an_observer_makes_no_more_calls(queue):
@@ -48,6 +51,7 @@ def test_a_task_needs_no_more_hand_offs(queue, kind):
     best = {name: min(counts[name] for counts in tries) for name in COSTS[kind]}
 
     expected = COSTS[kind]
+    assert 0 < best[PATH_CALLS] <= expected[PATH_CALLS], best
     assert 0 < best[SYNCS] <= expected[SYNCS], best
     assert 0 < best[MESSAGES] <= expected[MESSAGES], best
     assert 0 < best[THREAD_KINDS] <= expected[THREAD_KINDS] + 1, best
