@@ -47,8 +47,6 @@ def test_a_pipeline(reader):
     follow("docs/guides/pipeline.md", reader)
 
 
-# The page sends a project with the whole of its Python, which takes long to store and to delete.
-@pytest.mark.timeout(300)
 def test_a_pipeline_on_stored_files(reader):
     follow("docs/guides/stored-jobs.md", reader)
 

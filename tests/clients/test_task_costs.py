@@ -17,12 +17,10 @@ pytestmark = [
 COSTS = {
     "plain": {FILES_MADE: 4, PATH_CALLS: 11, SYNCS: 2, MESSAGES: 4, THREAD_KINDS: 13, WAKE_UPS: 57},
     "files": {FILES_MADE: 8, PATH_CALLS: 24, SYNCS: 5, MESSAGES: 8, THREAD_KINDS: 13, WAKE_UPS: 92},
-    "observed": {FILES_MADE: 9, PATH_CALLS: 28, SYNCS: 5, MESSAGES: 9, THREAD_KINDS: 14, WAKE_UPS: 112},
+    "observed": {FILES_MADE: 9, PATH_CALLS: 29, SYNCS: 5, MESSAGES: 9, THREAD_KINDS: 14, WAKE_UPS: 112},
 }
 #: Debian 12 needs 236. Most of them follow the task's search for its libraries and its locale.
 OBSERVER_CALLS_MAX = 250
-#: On a busy machine an upload is slow, and the worker then checks whether the next task may overlap with it.
-SLOW_UPLOAD_PATH_CALLS = 22
 TRIES = 3
 
 
@@ -36,8 +34,7 @@ def queue():
 def test_a_task_touches_no_more_files(queue, kind):
     counts = queue.count_calls(kind)
     assert 0 < counts[FILES_MADE] <= COSTS[kind][FILES_MADE], counts
-    margin = 0 if kind == "plain" else SLOW_UPLOAD_PATH_CALLS
-    assert 0 < counts[PATH_CALLS] <= COSTS[kind][PATH_CALLS] + margin, counts
+    assert 0 < counts[PATH_CALLS] <= COSTS[kind][PATH_CALLS], counts
 
 
 def test_an_observer_makes_no_more_calls(queue):
@@ -51,7 +48,6 @@ def test_a_task_needs_no_more_hand_offs(queue, kind):
     best = {name: min(counts[name] for counts in tries) for name in COSTS[kind]}
 
     expected = COSTS[kind]
-    assert 0 < best[PATH_CALLS] <= expected[PATH_CALLS], best
     assert 0 < best[SYNCS] <= expected[SYNCS], best
     assert 0 < best[MESSAGES] <= expected[MESSAGES], best
     assert 0 < best[THREAD_KINDS] <= expected[THREAD_KINDS] + 1, best

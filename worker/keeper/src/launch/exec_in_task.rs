@@ -121,8 +121,8 @@ fn start_guest(keeper: &Keeper, key: &str, stream: &UnixStream) -> Result<(), Gu
         .map_err(|(_, reason)| GuestRefusal::NotSpawned { reason })?;
     priorities::lower_session_priority(process);
 
-    // If the attempt has ended meanwhile, the worker closes the connection and the guest exits
-    // without running anything.
+    // If the attempt ended while the guest was starting, the worker closes the connection, and the
+    // guest exits without running anything.
     admit_guest(keeper, key)?;
     Ok(())
 }
