@@ -23,6 +23,9 @@ COMMANDS = {
     "job submit": (["job", "submit", "--", "true"], 50, False),
     "status": (["status"], 20, False),
     "run -- true": (["run", "--", "true"], 60, True),
+    "queue": (["queue"], None, False),
+    "show": (["show", "@1"], None, False),
+    "logs --all": (["logs", "@1", "--all"], None, False),
 }
 #: Slurm's commands as workflow programs call them, about the job with the number 1.
 SLURM = [
@@ -91,7 +94,9 @@ def main():
     for name, median in medians.items():
         most, is_added = goals.get(name, (None, False))
         most = most and most + is_added * medians["true"]
-        goal = "baseline" if most is None else f"{most:.0f}{'' if median <= most else ', missed'}"
+        goal = "baseline" if name in BASELINES else ""
+        if most:
+            goal = f"{most:.0f}{'' if median <= most else ', missed'}"
         print(f"{name:24}{median:8.1f}{goal:>20}", *(f"{before[name]:8.1f}" for before in earlier))
 
 

@@ -1,14 +1,15 @@
 //! Formats numbers, times and states for pages.
 
 use lote_api::file_storage::job_files::COMMAND_LINE_START;
+use lote_api::job_status::job_views::{JobStatus, JobView};
+use lote_api::job_status::jobs::ReportedTaskCounts;
+use lote_api::task_details::task_views::{TaskStatus, TaskView};
 use lote_api::wording;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::api::native::job_status::inspect::machine_name;
-use lote_coordinator::api::native::job_status::jobs::JobStatus;
-use lote_core::state::{Cluster, JobTaskCounts, TaskPlace, TaskRecord};
-use lote_types::model::{
-    EndCause, FailureInfo, NodeKey, NodeState, TaskResult, TaskState, Timestamp,
-};
+use lote_coordinator::api::native::task_details::task_views::is_cancelled;
+use lote_core::state::{Cluster, TaskPlace, TaskRecord};
+use lote_types::model::{NodeKey, NodeState, TaskResult, TaskState, Timestamp};
 use maud::{Markup, html};
 
 /// The label of the button that retries tasks without confirmation.
@@ -204,18 +205,24 @@ impl DisplayState {
         }
     }
 
-    pub fn from_task(task: &TaskRecord) -> DisplayState {
-        let is_cancelled =
-            task.failure.as_deref().and_then(FailureInfo::end_cause) == Some(EndCause::Cancelled);
+    pub fn from_view(task: &TaskView) -> DisplayState {
+        DisplayState::of(task.state, task.status == TaskStatus::Failed, task.is_cancelled)
+    }
 
-        match (task.place, task.state()) {
-            (TaskPlace::Completed { result: TaskResult::Failure }, _) if is_cancelled => {
-                DisplayState::Cancelled
-            }
-            (TaskPlace::Completed { result: TaskResult::Failure }, _) => DisplayState::Failed,
-            (_, TaskState::Completed) => DisplayState::Done,
-            (_, TaskState::Running | TaskState::Preparing) => DisplayState::Running,
-            (_, TaskState::Active) => DisplayState::Waiting,
+    /// For the charts and filters, which go through all tasks of a job and cannot afford their
+    /// views.
+    pub fn from_task(task: &TaskRecord) -> DisplayState {
+        let has_failed = task.place == TaskPlace::Completed { result: TaskResult::Failure };
+        DisplayState::of(task.state(), has_failed, is_cancelled(task))
+    }
+
+    fn of(state: TaskState, has_failed: bool, is_cancelled: bool) -> DisplayState {
+        match state {
+            TaskState::Completed if is_cancelled => DisplayState::Cancelled,
+            TaskState::Completed if has_failed => DisplayState::Failed,
+            TaskState::Completed => DisplayState::Done,
+            TaskState::Running | TaskState::Preparing => DisplayState::Running,
+            TaskState::Active => DisplayState::Waiting,
         }
     }
 }
@@ -223,7 +230,7 @@ impl DisplayState {
 /// How many of a job's tasks are in each [`DisplayState`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TaskTally {
-    pub counts: JobTaskCounts,
+    pub counts: ReportedTaskCounts,
     /// The part of `counts.failed` that was cancelled.
     pub cancelled: u64,
     /// Whether the job will start no more tasks.
@@ -231,6 +238,14 @@ pub struct TaskTally {
 }
 
 impl TaskTally {
+    pub fn of(job: &JobView) -> TaskTally {
+        TaskTally {
+            counts: job.counts(),
+            cancelled: job.cancelled.unwrap_or_default(),
+            is_over: job.is_over(),
+        }
+    }
+
     pub fn count(&self, kind: DisplayState) -> u64 {
         match kind {
             DisplayState::Done => self.counts.succeeded,
@@ -310,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_job_says_what_needs_a_person() {
-        let counts = JobTaskCounts { failed: 1_100, ..JobTaskCounts::default() };
+        let counts = ReportedTaskCounts { failed: 1_100, ..ReportedTaskCounts::default() };
         let tally = TaskTally { counts, cancelled: 15, is_over: true };
         let said = |status, is_blocked| job_status(status, &tally, is_blocked).into_string();
         assert!(said(JobStatus::Failed, false).contains(">1\u{202f}085 failed<"));
@@ -320,7 +335,7 @@ mod tests {
 
     #[test]
     fn cancelled_tasks_are_not_called_failed() {
-        let counts = JobTaskCounts { active: 7, failed: 3, ..JobTaskCounts::default() };
+        let counts = ReportedTaskCounts { active: 7, failed: 3, ..ReportedTaskCounts::default() };
         let tally = |cancelled| TaskTally { counts, cancelled, is_over: true };
         assert_eq!(tally(1).summarise(&DisplayState::ALL), "2 failed, 1 cancelled, 7 never ran");
         let status = job_status(JobStatus::Failed, &tally(3), false).into_string();

@@ -10,6 +10,7 @@ pub(super) mod job_tabs;
 pub(super) mod jobs;
 mod pipeline_graph;
 pub(super) mod search;
+pub(super) mod shown_job;
 pub(super) mod specs;
 pub(super) mod stored_job_cache;
 pub(super) mod stored_job_warnings;

@@ -446,7 +446,7 @@ fn render_task(task: &TaskInspection, machines: &[MachineUse]) -> String {
     let optional = [
         ("name", view.name.as_deref()),
         ("command", shown_command(view)),
-        ("storing", task.is_storing.then_some("the command has ended, and its slots are free")),
+        ("storing", view.is_storing.then_some("the command has ended, and its slots are free")),
         (
             if is_waiting { "reason for waiting" } else { "reason for not running" },
             waits_because.as_deref(),

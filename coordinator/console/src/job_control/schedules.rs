@@ -3,15 +3,15 @@
 use crate::PageRequest;
 use crate::button_actions::{ActionOutcome, SubmittedForm};
 use crate::format::{state, timestamp};
+use crate::job_status::job_labels;
+use crate::job_status::shown_job::ShownJob;
 use crate::job_status::specs::SpecRedaction;
-use crate::job_status::{job_labels, jobs};
 use crate::layout::{FormAction, HtmlPage, button};
 use crate::page_url::link;
 use lote_coordinator::api::batch::access::AccessProperties;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::error::{Code, Error};
 use lote_coordinator::auth::rights::{Right, is_allowed};
-use lote_core::state::JobRecord;
 use lote_types::format::duration;
 use lote_types::model::{JobId, Span, Timestamp};
 use lote_types::parse::duration::Seconds;
@@ -190,12 +190,17 @@ async fn render_jobs(request: &PageRequest, id: &str) -> Markup {
         let id = JobId::new(text(&job["id"])).ok()?;
         let label = job_labels::label(request, id.as_str());
         request.console.api.engine.read(|cluster| {
-            let job: &JobRecord = cluster.job_by_id(account, &id)?;
+            let job = ShownJob::new(request, cluster, cluster.job_by_id(account, &id)?);
+            let created = Timestamp(job.view.created);
             Some(html! { tr {
                 th scope="row" { a href=(link(&["jobs", id.as_str()])) { (label) } }
-                td { (jobs::render_status(cluster, job)) }
-                td { (timestamp(job.created)) }
-                td { @if let Some(ended) = job.ended { (duration(ended.since_ms(job.created))) } }
+                td { (job.render_status(cluster)) }
+                td { (timestamp(created)) }
+                td {
+                    @if let Some(ended) = job.view.ended {
+                        (duration(Timestamp(ended).since_ms(created)))
+                    }
+                }
             } })
         })
     };

@@ -2,7 +2,8 @@
 //! task's log beside it.
 
 use super::job_overview::{self, OnlyTask};
-use super::jobs::{blocked_reason, estimate_time_left, is_over, render_status, task_tally};
+use super::jobs::{blocked_reason, estimate_time_left};
+use super::shown_job::ShownJob;
 use super::wait_reasons::PageForecast;
 use super::{job_labels, pipeline_graph};
 use crate::PageRequest;
@@ -22,12 +23,13 @@ use lote_api::task_details::resource_usage::SEES_NO_GPU_NOTE;
 use lote_coordinator::api::native::job_status::gpu_notes::has_task_without_gpu;
 use lote_coordinator::api::native::job_status::inspect::results_report;
 use lote_coordinator::api::native::job_status::job_names;
-use lote_coordinator::api::native::job_status::job_overview::display_name;
+use lote_coordinator::api::native::job_status::job_overview::chosen_name;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::{Cluster, JobRecord};
-use lote_types::model::{JobId, JobKey, JobState};
+use lote_types::model::{JobId, JobKey, JobState, Timestamp};
 use lote_types::spec::JobSpec;
 use maud::{Markup, html};
+use std::slice;
 use std::sync::Arc;
 
 /// The head of the page links to this many of the latest retries.
@@ -38,7 +40,9 @@ struct JobPageContext<'a> {
     request: &'a PageRequest,
     address: &'a PageUrl,
     cluster: &'a Cluster,
-    job: &'a JobRecord,
+    job: &'a ShownJob,
+    /// The job's current run, whose settings the buttons and forms change.
+    run: &'a JobRecord,
     outlook: &'a PageForecast<'a>,
     retryable: Retryable,
     /// Whether the page shows the job's only task instead of a table.
@@ -62,7 +66,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     } else {
         former_tasks.reload(request, key).await;
     }
-    job_charts::refresh_strips(&request.console, &[key]).await;
+    let job = &ShownJob::find(request, key)?;
+    job_charts::refresh_strips(&request.console, slice::from_ref(job)).await;
     let outlook = PageForecast::new(request, now);
     let retryable = Retryable::for_job(request, &name);
     let copy = if request.may_add() { copy_job(request, &id).ok() } else { None };
@@ -77,13 +82,12 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     // page.
     let section = |render: fn(&JobPageContext) -> Markup| {
         engine.read(|cluster| {
-            let job = cluster.job_by_id(request.visitor.caller.account, &id)?;
-            let job = &former_tasks.shown_job(cluster, job);
             Some(render(&JobPageContext {
                 request,
                 address,
                 cluster,
                 job,
+                run: job.current_run(cluster)?,
                 outlook: &outlook,
                 retryable,
                 copy,
@@ -118,12 +122,12 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
         "" if let Some(task) = &single => sections.extend(task.sections(request).await),
         "" => {
             sections.push(("map", section(|view| view.grid())?));
-            sections.push(("failures", job_failures::render(request, address, key, retryable)));
-            let (list, picked) = job_tasks::render(request, address, key, retryable, now).await;
+            sections.push(("failures", job_failures::render(request, address, job, retryable)));
+            let (list, picked) = job_tasks::render(request, address, job, retryable, now).await;
             sections.extend([("tasks", list), ("picked", picked)]);
         }
         "results" => {
-            sections.push(("results", results::gallery::render(request, address, key).await))
+            sections.push(("results", results::gallery::render(request, address, job).await))
         }
         "times" => sections.push((
             "times",
@@ -157,21 +161,21 @@ async fn graphs(request: &PageRequest, job: JobKey, spec: &JobSpec) -> Markup {
 
 impl JobPageContext<'_> {
     fn id(&self) -> &str {
-        self.job.id.as_str()
+        self.job.id()
     }
 
     /// Whether a hold would keep any task from starting. It leaves running tasks alone. A job of
     /// Azure's interface may get more tasks at any time.
     fn has_tasks_to_start(&self) -> bool {
-        let run = self.cluster.current_run(self.job);
+        let run = self.run;
         let may_get_more = !run.spec.faults.is_native() || run.spec.is_partial;
-        may_get_more || self.job.counts.active > 0 || self.cluster.array_left(run.key) > 0
+        may_get_more || self.job.view.active > 0 || self.cluster.array_left(run.key) > 0
     }
 
     /// Renders the button for `lote retry`. It asks first if that would also run tasks that were
     /// stopped on purpose.
     fn retry_button(&self) -> Markup {
-        let tally = task_tally(self.cluster, self.job);
+        let tally = self.job.tally();
         let targets = [("job", self.id())];
         let action = |confirmation| FormAction { kind: "retry", targets: &targets, confirmation };
 
@@ -190,7 +194,7 @@ impl JobPageContext<'_> {
 
     /// Renders the buttons for `lote job hold` and `lote job release`.
     fn start_buttons(&self) -> Markup {
-        let start = self.cluster.start_conditions(self.job);
+        let start = self.cluster.start_conditions(self.run);
         let targets = [("job", self.id())];
         let action = |kind, confirmation| FormAction { kind, targets: &targets, confirmation };
         let question = "Start the job now, without waiting for other jobs or for its begin time?";
@@ -207,12 +211,12 @@ impl JobPageContext<'_> {
         }
     }
 
-    fn delete_question(&self, is_retry: bool) -> String {
-        let question = if is_retry {
+    fn delete_question(&self) -> String {
+        let question = if self.job.view.retry_of.is_some() {
             "Delete only this retry? The earlier runs of its tasks will count again."
-        } else if self.cluster.runs(self.job.key).nth(1).is_none() {
+        } else if self.job.view.runs.len() == 1 {
             "Delete the job, with its tasks and their files?"
-        } else if self.job.spec.stored.is_some() {
+        } else if self.run.spec.stored.is_some() {
             "Delete the job and its retries, with their tasks and files?"
         } else {
             "Delete the job, with its tasks and their files? Its retries stay as jobs of their own."
@@ -222,26 +226,29 @@ impl JobPageContext<'_> {
         let label = |job: &JobRecord| job_names::label(self.cluster, caller, job).to_string();
         let dependents = self.cluster.jobs_that_need(self.job.key);
         let dependents: Vec<String> = dependents.into_iter().map(label).collect();
-        match outcomes::dependents_will_not_run(&label(self.job), &dependents) {
+        match outcomes::dependents_will_not_run(&self.label_of(self.id()), &dependents) {
             Some(warning) => format!("{question} Note that {warning}."),
             None => question.to_owned(),
         }
     }
 
+    fn label_of(&self, id: &str) -> String {
+        let label = job_names::label_by_id(self.cluster, &self.request.visitor.caller, id);
+        label.map_or_else(|| id.to_owned(), |label| label.to_string())
+    }
+
     fn head(&self) -> Markup {
         let request = self.request;
-        let job = self.job;
+        let job = &self.job.view;
         let id = self.id();
-        let failed = job.counts.failed;
+        let failed = job.failed;
         let job_targets = [("job", id)];
         let action = |kind, confirmation| FormAction { kind, targets: &job_targets, confirmation };
 
-        let first_run =
-            self.cluster.job(job.key).and_then(|job| self.cluster.job(job.spec.retry_of?));
-        let name = display_name(self.cluster, &request.visitor.caller, job);
-        let hidden_retries = self.cluster.runs(job.key).skip(1 + LINKED_RETRIES_MAX).count();
-        let is_deleting = job.state == JobState::Deleting;
-        let delete_question = self.delete_question(first_run.is_some());
+        let name = chosen_name(&job.name);
+        let hidden_retries = job.runs.len().saturating_sub(1 + LINKED_RETRIES_MAX);
+        let is_deleting = job.state.known() == Some(JobState::Deleting);
+        let delete_question = self.delete_question();
 
         let tab = |view: &str, text: &str| {
             let is_current = self.address.get("view") == view;
@@ -255,32 +262,30 @@ impl JobPageContext<'_> {
 
         html! {
             div.head {
-                h1 { @if let Some(name) = name { (name) } @else { "@" (job.key.0) } }
+                h1 { @if let Some(name) = name { (name) } @else { "@" (job.number) } }
                 p.note {
-                    @if name.is_some() { "@" (job.key.0) } @else { "id " (id) }
+                    @if name.is_some() { "@" (job.number) } @else { "id " (id) }
                     " · "
-                    (render_status(self.cluster, job))
-                    @if let Some(owner) = self.cluster.owner(job.key) { " · owner " (owner) }
-                    " · pool " a href=(link(&["pools", job.spec.pool.as_str()])) { (job.spec.pool) }
-                    " · priority " (job.spec.priority) " · created " (timestamp(job.created))
-                    @if let Some(ended) = job.ended { " · ended " (timestamp(ended)) }
-                    @if let Some(first) = first_run {
-                        " · retry of "
-                        a href=(link(&["jobs", first.id.as_str()])) {
-                            (job_names::label(self.cluster, &request.visitor.caller, first))
-                        }
+                    (self.job.render_status(self.cluster))
+                    @if let Some(owner) = &job.owner { " · owner " (owner) }
+                    " · pool " a href=(link(&["pools", &job.pool])) { (job.pool) }
+                    " · priority " (job.priority)
+                    " · created " (timestamp(Timestamp(job.created)))
+                    @if let Some(ended) = job.ended { " · ended " (timestamp(Timestamp(ended))) }
+                    @if let Some(first) = &job.retry_of {
+                        " · retry of " a href=(link(&["jobs", first])) { (self.label_of(first)) }
                     }
                     @if hidden_retries > 0 {
                         " · " (format::counted(hidden_retries as u64, "earlier run"))
                     }
-                    @for retry in self.cluster.runs(job.key).skip(1 + hidden_retries) {
-                        " · " a href=(link(&["jobs", retry.id.as_str()])) { (retry.id) }
+                    @for retry in job.runs.iter().skip(1 + hidden_retries) {
+                        " · " a href=(link(&["jobs", &retry.id])) { (retry.id) }
                     }
                 }
                 div.deeds {
                     @if failed > 0 && self.retryable != Retryable::None { (self.retry_button()) }
-                    @if !is_over(job) { (self.start_buttons()) }
-                    @if !is_over(job) {
+                    @if !job.is_over() { (self.start_buttons()) }
+                    @if !job.is_over() {
                         (button(
                             request,
                             format::CANCEL,
@@ -298,14 +303,14 @@ impl JobPageContext<'_> {
                 }
             }
             @if failed > 0 && self.retryable == Retryable::None && !is_deleting {
-                (retry::render_command_hint(request, &format!("@{}", job.key.0)))
+                (retry::render_command_hint(request, &format!("@{}", job.number)))
             }
             @if let Some(Err(obstacle)) = self.copy { p.note data-no-copy { (obstacle.text()) } }
             nav.tabs aria-label="Views of the job" {
                 (tab("", if self.is_single { "Overview" } else { "Tasks" }))
                 (tab("results", "Results"))
                 @if !self.is_single { (tab("times", "Times")) }
-                @if !self.is_single || job.spec.stored.is_some() { (tab("graph", "Graph")) }
+                @if !self.is_single || self.run.spec.stored.is_some() { (tab("graph", "Graph")) }
                 (tab("events", "Events")) (tab("settings", "Settings"))
             }
         }
@@ -315,7 +320,7 @@ impl JobPageContext<'_> {
     fn counts(&self) -> Markup {
         let job = self.job;
         let active_filter = job_tasks::parse_filter(self.address, self.cluster, job);
-        let tally = task_tally(self.cluster, job);
+        let tally = job.tally();
         let shows_table = self.address.get("view").is_empty();
         // An empty filter is shown only if tasks are likely to arrive in it.
         let is_visible = |kind: &DisplayState| match kind {
@@ -343,7 +348,7 @@ impl JobPageContext<'_> {
                 {
                     "all"
                 }
-                @if let Some(estimate) = estimate_time_left(self.cluster, job, self.outlook.now) {
+                @if let Some(estimate) = estimate_time_left(job, self.outlook.now) {
                     span.note { (estimate) }
                 }
             }
@@ -352,18 +357,20 @@ impl JobPageContext<'_> {
 
     fn progress(&self) -> Markup {
         let job = self.job;
+        let caller = &self.request.visitor.caller;
+        let record = self.cluster.job(job.key);
+        let results = record.and_then(|record| results_report(self.cluster, caller, record));
+
         html! {
             @if !self.is_single { (self.counts()) }
-            @if let Some(report) = results_report(self.cluster, &self.request.visitor.caller, job) {
+            @if let Some(report) = results {
                 @for sentence in report.sentences(self.id()) {
                     p.warning { (format::sentence(&sentence)) }
                 }
             }
-            @if let Some(reason) =
-                blocked_reason(self.cluster, &self.request.visitor.caller, self.outlook, job)
-            {
+            @if let Some(reason) = blocked_reason(self.cluster, caller, self.outlook, job) {
                 p.warning {
-                    @if !is_over(job) { "No task is running: " }
+                    @if !job.view.is_over() { "No task is running: " }
                     (format::sentence(&reason))
                 }
             }
@@ -372,7 +379,7 @@ impl JobPageContext<'_> {
 
     /// Renders the forms that change an open job.
     fn change_forms(&self) -> Markup {
-        let run = self.cluster.current_run(self.job);
+        let run = self.run;
         // Only an operator can raise a priority above 0.
         let priority_max = if self.request.visitor.caller.person.is_some() {
             run.spec.priority.max(0)
@@ -380,7 +387,7 @@ impl JobPageContext<'_> {
             1_000
         };
         html! {
-            @if self.request.visitor.may_act && !is_over(run) {
+            @if self.request.visitor.may_act && !self.job.view.is_over() {
                 div.changes {
                     details {
                         summary { "Priority" }
@@ -418,17 +425,13 @@ impl JobPageContext<'_> {
     }
 
     fn strip(&self) -> Markup {
-        job_charts::render_strip(
-            &self.request.console,
-            self.job,
-            &task_tally(self.cluster, self.job),
-        )
+        job_charts::render_strip(&self.request.console, self.job)
     }
 
     /// Renders the task grid, which the page's script draws; without JavaScript a one-line bar of
     /// the tasks is shown instead.
     fn grid(&self) -> Markup {
-        let counts = &self.job.counts;
+        let counts = self.job.view.counts();
         let shown = self.request.console.former_tasks.shown(self.cluster, self.job.key);
         let total = shown.count(self.cluster);
         // The page's script reloads the task grid whenever these counts change.

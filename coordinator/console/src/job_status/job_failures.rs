@@ -2,7 +2,7 @@
 //! failed.
 
 use super::job_charts::group_letter;
-use super::jobs::task_tally;
+use super::shown_job::ShownJob;
 use super::specs::SpecRedaction;
 use crate::PageRequest;
 use crate::format::{count, counted, machine};
@@ -70,16 +70,16 @@ fn failure_rows(request: &PageRequest, job: JobKey) -> Vec<FailureRow> {
 pub fn render(
     request: &PageRequest,
     address: &PageUrl,
-    job: JobKey,
+    job: &ShownJob,
     retryable: Retryable,
 ) -> Markup {
-    let found = request.console.api.engine.read(|cluster| {
-        let job = cluster.with_retries(cluster.job(job)?);
-        let failed = task_tally(cluster, &job).failed();
-        (failed > 0).then(|| (failed, parse_filter(address, cluster, &job), job.into_owned()))
-    });
-    let Some((failed, active_filter, job)) = found else { return html! {} };
+    let failed = job.tally().failed();
+    if failed == 0 {
+        return html! {};
+    }
 
+    let active_filter =
+        request.console.api.engine.read(|cluster| parse_filter(address, cluster, job));
     let groups = failure_rows(request, job.key);
     let ungrouped = failed.saturating_sub(groups.iter().map(|group| group.tasks).sum());
     let redaction = SpecRedaction::for_visitor(request);
@@ -130,7 +130,7 @@ pub fn render(
                                 (button(request, "Retry", &FormAction {
                                     kind: "retry",
                                     targets: &[
-                                        ("job", job.id.as_str()),
+                                        ("job", job.id()),
                                         ("group", &number.to_string()),
                                     ],
                                     confirmation: None,

@@ -1,10 +1,11 @@
 //! The job list: unfinished jobs first, then the others, newest first. A job has one row with all
 //! its retries, in the place of its current run.
 
+use super::shown_job::ShownJob;
 use super::wait_reasons::PageForecast;
 use crate::PageRequest;
 use crate::cluster::alerts;
-use crate::format::{self, DisplayState, TaskTally, count, timestamp};
+use crate::format::{self, DisplayState, count, timestamp};
 use crate::job_status::{job_charts, job_overview};
 use crate::layout::HtmlPage;
 use crate::page_url::{PageUrl, link};
@@ -12,7 +13,6 @@ use lote_api::job_status::job_overview::JobOverview;
 use lote_api::job_status::jobs::estimate_left_ms;
 use lote_coordinator::api::batch::BatchCaller;
 use lote_coordinator::api::native::job_status::job_names;
-use lote_coordinator::api::native::job_status::jobs;
 use lote_coordinator::api::native::job_status::jobs::{JobCursor, JobListOrder, JobStatus, find};
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::format::duration;
@@ -23,52 +23,16 @@ const PAGE_SIZE: usize = 80;
 /// Maximum number of jobs scanned for one page.
 const SCANNED_JOBS_MAX: usize = 100_000;
 
-/// Renders a job's status in words.
-pub fn render_status(cluster: &Cluster, job: &JobRecord) -> Markup {
-    let job_status = jobs::job_status(cluster, job);
-    let is_blocked =
-        || cluster.waiting(job.key).next().is_some_and(|first| first.reason.needs_a_change());
-    let status = format::job_status(
-        job_status,
-        &task_tally(cluster, &cluster.with_retries(job)),
-        job_status == JobStatus::Waiting && is_blocked(),
-    );
-
-    let results_wait =
-        cluster.results_delay(job.key, None, lote_coordinator::clock::wall()).is_some();
-    html! {
-        (status)
-        @if results_wait { ", results not copied back yet" }
-        @if jobs::is_rest_held(cluster, job) { ", remaining tasks held" }
-    }
-}
-
-/// Whether the job will start no more tasks.
-pub fn is_over(job: &JobRecord) -> bool {
-    matches!(job.state, JobState::Terminating | JobState::Completed | JobState::Deleting)
-}
-
-/// Counts the tasks of a job whose record includes its retries.
-pub fn task_tally(cluster: &Cluster, job: &JobRecord) -> TaskTally {
-    TaskTally {
-        counts: job.counts,
-        cancelled: cluster.cancelled_count(job.key),
-        is_over: is_over(job),
-    }
-}
-
 /// Whether a job passes the list's filter for this state.
-fn is_in_state(cluster: &Cluster, job: &JobRecord, wanted: DisplayState) -> bool {
-    let job_state = || DisplayState::from_job_status(jobs::job_status(cluster, job));
-    let tally = || task_tally(cluster, &cluster.with_retries(job));
+fn is_in_state(job: &ShownJob, wanted: DisplayState) -> bool {
+    let status = job.view.status();
+    let has_state = DisplayState::from_job_status(status) == wanted;
 
     // A job with failed or cancelled tasks matches even while its other tasks run.
     match wanted {
-        DisplayState::Failed => {
-            tally().failed() > 0 || jobs::job_status(cluster, job) == JobStatus::TimedOut
-        }
-        DisplayState::Cancelled => tally().cancelled > 0 || job_state() == wanted,
-        _ => job_state() == wanted,
+        DisplayState::Failed => job.tally().failed() > 0 || status == JobStatus::TimedOut,
+        DisplayState::Cancelled => job.tally().cancelled > 0 || has_state,
+        _ => has_state,
     }
 }
 
@@ -77,12 +41,13 @@ pub fn blocked_reason(
     cluster: &Cluster,
     caller: &BatchCaller,
     outlook: &PageForecast,
-    job: &JobRecord,
+    job: &ShownJob,
 ) -> Option<String> {
-    if jobs::job_status(cluster, job) == JobStatus::Skipped {
+    let run = job.current_run(cluster)?;
+    if job.view.status() == JobStatus::Skipped {
         let dependency =
-            job.spec.environment.iter().find(|variable| variable.name == AFTER_VARIABLE);
-        let dependency = dependency.filter(|_| caller.may_read(cluster, job.id.as_str()));
+            run.spec.environment.iter().find(|variable| variable.name == AFTER_VARIABLE);
+        let dependency = dependency.filter(|_| caller.may_read(cluster, job.id()));
         let dependency = dependency.map_or_else(String::new, |dependency| {
             let outcomes = dependency.value.lines();
             let outcomes: Vec<String> =
@@ -94,8 +59,8 @@ pub fn blocked_reason(
         ));
     }
 
-    let is_stuck = job.counts.active > 0 && job.counts.running == 0 && !is_over(job);
-    is_stuck.then(|| outlook.explain_wait(cluster, cluster.current_run(job)))?
+    let is_stuck = job.view.active > 0 && job.view.running == 0 && !job.view.is_over();
+    is_stuck.then(|| outlook.explain_wait(cluster, run))?
 }
 
 /// Replaces the id in the outcome of a dependency, such as `align-56afa406: failed`, with a label.
@@ -107,15 +72,14 @@ fn label_outcome(cluster: &Cluster, caller: &BatchCaller, outcome: &str) -> Stri
 }
 
 /// Describes the job's completion rate so far and the time left at that rate.
-pub fn estimate_time_left(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> Option<String> {
+pub fn estimate_time_left(job: &ShownJob, now: Timestamp) -> Option<String> {
     // Leave out cancelled tasks: they do not show how long a task takes.
-    let failed: u64 = cluster.failure_groups(job.key).map(|(.., tasks)| tasks).sum();
-    let done = job.counts.succeeded + failed.min(job.counts.failed);
-    let remaining = job.counts.active + job.counts.running;
-    let is_progressing =
-        job.state == JobState::Active && job.counts.running > 0 && done > 0 && remaining > 0;
+    let done = job.view.succeeded + job.tally().failed();
+    let remaining = job.view.active + job.view.running;
+    let is_active = job.view.state.known() == Some(JobState::Active);
+    let is_progressing = is_active && job.view.running > 0 && done > 0;
 
-    let took_ms = now.0.saturating_sub(job.created.0).max(1);
+    let took_ms = now.0.saturating_sub(job.view.created).max(1);
     let rate = match done.saturating_mul(60_000) / took_ms {
         0 => format!("{} per hour", count(done.saturating_mul(3_600_000) / took_ms)),
         per_minute => format!("{} per minute", count(per_minute)),
@@ -153,19 +117,17 @@ pub async fn find_rows(
     });
 
     request.console.former_tasks.refresh(request, &keys).await;
-    job_charts::refresh_strips(&request.console, &keys).await;
+    let jobs: Vec<ShownJob> = keys.iter().filter_map(|key| ShownJob::find(request, *key)).collect();
+    job_charts::refresh_strips(&request.console, &jobs).await;
     let outlook = PageForecast::new(request, (request.console.api.clock)());
 
     // Finding a job's wait reason may scan all nodes of its pool, so each row takes the read lock
     // separately.
-    let row = |key: JobKey| {
-        let job_overview = job_overview::read(request, key);
-        engine.read(|cluster| {
-            let job = request.console.former_tasks.shown_job(cluster, cluster.job(key)?);
-            Some(row(request, cluster, &job, &job_overview, &outlook))
-        })
+    let row = |job: &ShownJob| {
+        let job_overview = job_overview::read(request, job.key);
+        engine.read(|cluster| row(request, cluster, job, &job_overview, &outlook))
     };
-    (keys.into_iter().filter_map(row).collect(), next)
+    (jobs.iter().map(row).collect(), next)
 }
 
 pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
@@ -178,7 +140,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     let only_mine = !address.get("mine").is_empty();
     let is_match = |cluster: &Cluster, job: &JobRecord| {
         (!only_mine || cluster.exact_owner(job.key) == request.visitor.caller.person)
-            && state_filter.is_none_or(|wanted| is_in_state(cluster, job, wanted))
+            && state_filter
+                .is_none_or(|wanted| is_in_state(&ShownJob::new(request, cluster, job), wanted))
     };
 
     let cursor = parse_cursor(address.get("after"));
@@ -195,14 +158,14 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
 fn row(
     request: &PageRequest,
     cluster: &Cluster,
-    job: &JobRecord,
+    job: &ShownJob,
     job_overview: &JobOverview,
     outlook: &PageForecast,
 ) -> Markup {
-    let id = job.id.as_str();
+    let id = job.id();
     let name = job_overview.name.as_deref();
     let note = blocked_reason(cluster, &request.visitor.caller, outlook, job)
-        .or_else(|| estimate_time_left(cluster, job, outlook.now));
+        .or_else(|| estimate_time_left(job, outlook.now));
 
     html! {
         tr {
@@ -212,13 +175,13 @@ fn row(
                 }
                 span.title.note {
                     "@" (job.key.0)
-                    @if let Some(owner) = cluster.owner(job.key) { " · " (owner) }
+                    @if let Some(owner) = &job.view.owner { " · " (owner) }
                     @if let (Some(_), Some(command)) = (name, job_overview.shown_command()) {
                         " · " (command)
                     }
                 }
             }
-            td { (render_status(cluster, job)) }
+            td { (job.render_status(cluster)) }
             td.wide {
                 (render_progress(request, cluster, job))
                 @if let Some(note) = note {
@@ -232,23 +195,23 @@ fn row(
             td.number { @if job_overview.resources.gpus > 0 { (job_overview.resources.gpus) } }
             td { (job_overview.machines_text().unwrap_or_default()) }
             td.number { (job_overview.run_ms.map(duration).unwrap_or_default()) }
-            td { (timestamp(job.created)) }
+            td { (timestamp(Timestamp(job.view.created))) }
         }
     }
 }
 
 /// Renders the bar and the counts of a job that has several tasks.
-fn render_progress(request: &PageRequest, cluster: &Cluster, job: &JobRecord) -> Markup {
+fn render_progress(request: &PageRequest, cluster: &Cluster, job: &ShownJob) -> Markup {
     let total = request.console.former_tasks.shown(cluster, job.key).count(cluster) as u64;
-    let tally = task_tally(cluster, job);
+    let tally = job.tally();
     html! {
         @if total > 1 {
-            (job_charts::render_strip(&request.console, job, &tally))
-            (count(job.counts.completed())) " of " (count(total)) " ended"
+            (job_charts::render_strip(&request.console, job))
+            (count(job.view.succeeded + job.view.failed)) " of " (count(total)) " ended"
             @for kind in [DisplayState::Failed, DisplayState::Cancelled] {
                 @if tally.count(kind) > 0 {
                     ", "
-                    a href=(format!("{}?state={}", link(&["jobs", job.id.as_str()]), kind.name())) {
+                    a href=(format!("{}?state={}", link(&["jobs", job.id()]), kind.name())) {
                         (tally.describe(kind))
                     }
                 }

@@ -1,6 +1,5 @@
 //! Tells why jobs wait and when they start: in the table of waiting jobs, and on a job's own page.
 
-use super::jobs::is_over;
 use crate::PageRequest;
 use crate::format::{count, counted, planned_time, sentence};
 use crate::page_url::{PageUrl, link};
@@ -237,5 +236,5 @@ pub fn describe(
 }
 
 fn has_waiting_tasks(cluster: &Cluster, job: &JobRecord) -> bool {
-    !is_over(job) && cluster.task_counts(job).active > 0
+    job.takes_tasks().is_ok() && cluster.task_counts(job).active > 0
 }

@@ -7,13 +7,17 @@ use crate::PageRequest;
 use crate::format::{self, DisplayState, count, optional_timestamp, state};
 use crate::job_control::retry::Retryable;
 use crate::job_status::job_failures;
-use crate::job_status::jobs::{is_over, pagination_links, task_tally};
+use crate::job_status::jobs::pagination_links;
+use crate::job_status::shown_job::ShownJob;
 use crate::page_url::{PageUrl, link};
 use crate::task_details::{last_lines, retried_tasks, task_files, task_inputs};
+use lote_api::task_details::task_views::TaskView;
+use lote_api::wording;
 use lote_coordinator::api::batch::lookup::{ListSlice, collect_slice};
+use lote_coordinator::api::native::task_details::task_views::view_for_caller;
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::engine::ReadBudget;
-use lote_core::state::{Cluster, JobRecord, TaskRecord};
+use lote_core::state::{Cluster, TaskRecord};
 use lote_types::format::duration;
 use lote_types::model::{JobKey, TaskId, TaskKey, Timestamp};
 use maud::{Markup, html};
@@ -40,8 +44,8 @@ pub enum TaskFilter {
     All,
 }
 
-/// Reads the filter in an address. `job` includes its retries.
-pub fn parse_filter(address: &PageUrl, cluster: &Cluster, job: &JobRecord) -> TaskFilter {
+/// Reads the filter in an address.
+pub fn parse_filter(address: &PageUrl, cluster: &Cluster, job: &ShownJob) -> TaskFilter {
     // A group disappears when its tasks are retried.
     if let Ok(group) = address.get("group").parse()
         && cluster.failure_groups(job.key).any(|(number, ..)| number == group)
@@ -53,8 +57,8 @@ pub fn parse_filter(address: &PageUrl, cluster: &Cluster, job: &JobRecord) -> Ta
     match DisplayState::ALL.into_iter().find(|kind| kind.name() == state_name) {
         Some(kind) => TaskFilter::State(kind),
         None if state_name == "all" => TaskFilter::All,
-        None if task_tally(cluster, job).failed() > 0 => TaskFilter::State(DisplayState::Failed),
-        None if job.counts.running > 0 => TaskFilter::State(DisplayState::Running),
+        None if job.tally().failed() > 0 => TaskFilter::State(DisplayState::Failed),
+        None if job.view.running > 0 => TaskFilter::State(DisplayState::Running),
         None => TaskFilter::All,
     }
 }
@@ -197,14 +201,14 @@ async fn sorted_page(
         Ok(column) => {
             task_inputs::for_task(request, task).map(|input| SortKey::from_cell(input.cell(column)))
         }
-        Err(_) => engine.read(|cluster| {
-            let task = cluster.latest_of(job, cluster.task(task)?);
+        Err(_) => {
+            let task = latest_view(request, job, task)?;
             match column {
-                "took" => took_ms(task, now).map(|ms| SortKey::Number(ms as f64)),
-                "result" => Some(SortKey::from_cell(&outcome(task, false))),
-                _ => Some(SortKey::from_cell(task.id.as_str())),
+                "took" => took_ms(&task, now).map(|ms| SortKey::Number(ms as f64)),
+                "result" => Some(SortKey::from_cell(&outcome(&task, false))),
+                _ => Some(SortKey::from_cell(&task.id)),
             }
-        }),
+        }
     };
 
     let mut keyed_tasks = Vec::new();
@@ -258,9 +262,17 @@ fn heading(address: &PageUrl, is_sortable: bool, column: &str, text: &str) -> Ma
     }
 }
 
+/// The view of the latest run of a task; `None` if the task is gone.
+fn latest_view(request: &PageRequest, job: JobKey, task: TaskKey) -> Option<TaskView> {
+    request.console.api.engine.read(|cluster| {
+        let latest = cluster.latest_of(job, cluster.task(task)?);
+        Some(view_for_caller(cluster, &request.visitor.caller, latest))
+    })
+}
+
 /// Returns a failed task's exit code or failure code, and the state of any other task.
-fn outcome(task: &TaskRecord, is_job_over: bool) -> String {
-    match (DisplayState::from_task(task), &task.failure) {
+fn outcome(task: &TaskView, is_job_over: bool) -> String {
+    match (DisplayState::from_view(task), &task.failure) {
         (DisplayState::Failed, Some(failure)) => {
             format::failure(task.exit_code, &failure.code, &failure.message)
         }
@@ -268,30 +280,20 @@ fn outcome(task: &TaskRecord, is_job_over: bool) -> String {
     }
 }
 
-fn start_time(task: &TaskRecord) -> Option<Timestamp> {
-    task.started.filter(|_| DisplayState::from_task(task) != DisplayState::Waiting)
-}
-
-fn took_ms(task: &TaskRecord, now: Timestamp) -> Option<u64> {
-    Some(task.ended.unwrap_or(now).since_ms(start_time(task)?))
+fn took_ms(task: &TaskView, now: Timestamp) -> Option<u64> {
+    Some(task.ended.unwrap_or(now.0).saturating_sub(task.started?))
 }
 
 /// Renders the task table, and the log of the picked task.
 pub async fn render(
     request: &PageRequest,
     address: &PageUrl,
-    job: JobKey,
+    job: &ShownJob,
     retryable: Retryable,
     now: Timestamp,
 ) -> (Markup, Markup) {
     let engine = &request.console.api.engine;
-    let Some(job) =
-        engine.read(|cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned()))
-    else {
-        return Default::default();
-    };
-
-    let filter = engine.read(|cluster| parse_filter(address, cluster, &job));
+    let filter = engine.read(|cluster| parse_filter(address, cluster, job));
     let title = match filter {
         TaskFilter::State(DisplayState::Cancelled) => "Cancelled tasks".to_owned(),
         TaskFilter::State(DisplayState::Failed) => "Failed tasks".to_owned(),
@@ -305,7 +307,7 @@ pub async fn render(
                 cause.map_or_else(String::new, |cause| format!(": {cause}"))
             )
         }
-        TaskFilter::State(kind) => format!("Tasks: {}", kind.label(is_over(&job))),
+        TaskFilter::State(kind) => format!("Tasks: {}", kind.label(job.view.is_over())),
         TaskFilter::All => "Tasks".to_owned(),
     };
 
@@ -329,47 +331,35 @@ pub async fn render(
     let has_lines = lines.iter().any(Option::is_some);
     let has_long_lines = lines.iter().flatten().any(|line| line.chars().count() > SHORT_LINE_MAX);
 
-    let picked = engine.read(|cluster| {
-        let requested =
-            TaskId::new(address.get("task")).ok().and_then(|id| cluster.latest_task(job.key, &id));
-        let mut listed =
-            tasks.iter().filter_map(|task| Some(cluster.latest_of(job.key, cluster.task(*task)?)));
-        // By default, show the first task that can have a log.
-        requested.or_else(|| listed.find(|task| task.started.is_some())).cloned()
+    let views: Vec<Option<TaskView>> =
+        tasks.iter().map(|task| latest_view(request, job.key, *task)).collect();
+    let requested = TaskId::new(address.get("task")).ok().and_then(|id| {
+        let key = engine.read(|cluster| Some(cluster.latest_task(job.key, &id)?.key))?;
+        latest_view(request, job.key, key)
     });
-    let name = picked
-        .as_ref()
-        .map(|task| task_inputs::name(request, task.key, task.id.as_str()))
-        .unwrap_or_default();
+    // By default, show the first task that can have a log.
+    let picked = requested.as_ref().or(views.iter().flatten().find(|task| task.started.is_some()));
 
-    let retry_counts: Vec<u32> =
-        tasks.iter().map(|task| retried_tasks::retry_count(request, &job, *task)).collect();
-
-    let can_select = request.visitor.may_act && (retryable == Retryable::All || !is_over(&job));
-    let (rows, panel) = engine.read(|cluster| {
-        let table = TaskTable {
-            can_select,
-            address,
-            cluster,
-            job: &job,
-            now,
-            picked: picked.as_ref().map(|task| task.key),
-            columns: &columns,
-            has_lines,
-        };
-        let rows = tasks.iter().enumerate().filter_map(|(index, task)| {
-            let task = cluster.latest_of(job.key, cluster.task(*task)?);
-            let input = inputs[index].as_deref();
-            Some(table.row(task, input, lines[index].as_deref(), retry_counts[index]))
-        });
-        (rows.collect::<Vec<_>>(), picked.as_ref().map(|task| table.panel(task, &name)))
+    let can_select =
+        request.visitor.may_act && (retryable == Retryable::All || !job.view.is_over());
+    let table = TaskTable { can_select, address, job, now, picked, columns: &columns, has_lines };
+    let rows = views.iter().enumerate().filter_map(|(index, task)| {
+        let retry_count = retried_tasks::retry_count(request, job, tasks[index]);
+        Some(table.row(
+            task.as_ref()?,
+            inputs[index].as_deref(),
+            lines[index].as_deref(),
+            retry_count,
+        ))
     });
+    let rows: Vec<Markup> = rows.collect();
+    let panel = picked.map(|task| table.panel(request, task));
 
     let line_heading = heading(address, are_lines_sortable, LAST_LINE_COLUMN, "Last line");
     let heading = |column: &str, text: &str| heading(address, is_sortable, column, text);
     let list = html! {
         h2 { (title) }
-        @if can_select { (selection_form(&job, retryable)) }
+        @if can_select { (selection_form(job, retryable)) }
         @if !is_sortable && (is_sort_requested || !columns.is_empty()) {
             p.note {
                 "Only jobs of up to " (count(SORTABLE_TASKS_MAX as u64)) " tasks can be sorted."
@@ -400,11 +390,11 @@ pub async fn render(
 }
 
 /// Renders the form that retries or cancels the selected tasks.
-fn selection_form(job: &JobRecord, retryable: Retryable) -> Markup {
+fn selection_form(job: &ShownJob, retryable: Retryable) -> Markup {
     html! {
         div.choosing {
             form.deed #chosen method="post" action=(link(&["do"])) {
-                input type="hidden" name="job" value=(job.id);
+                input type="hidden" name="job" value=(job.id());
                 label { input type="checkbox" data-all; " all of these" }
                 label {
                     "Tasks "
@@ -416,7 +406,7 @@ fn selection_form(job: &JobRecord, retryable: Retryable) -> Markup {
                 @if retryable == Retryable::All {
                     button name="what" value="retry-chosen" { "Retry chosen" }
                 }
-                @if !is_over(job) {
+                @if !job.view.is_over() {
                     button name="what" value="end-chosen"
                         data-ask="Cancel the chosen tasks? Tasks that have ended stay as they are."
                     {
@@ -431,50 +421,37 @@ fn selection_form(job: &JobRecord, retryable: Retryable) -> Markup {
 struct TaskTable<'a> {
     can_select: bool,
     address: &'a PageUrl,
-    cluster: &'a Cluster,
-    job: &'a JobRecord,
+    job: &'a ShownJob,
     now: Timestamp,
-    picked: Option<TaskKey>,
+    picked: Option<&'a TaskView>,
     columns: &'a [(usize, String)],
     has_lines: bool,
 }
 
 impl TaskTable<'_> {
-    fn result(&self, task: &TaskRecord) -> Markup {
-        let kind = DisplayState::from_task(task);
-        if self.cluster.only_stores(task) {
+    fn result(&self, task: &TaskView) -> Markup {
+        let kind = DisplayState::from_view(task);
+        if task.is_storing {
             return state(kind.name(), format::STORING_LABEL);
         }
-        state(kind.name(), &outcome(task, is_over(self.job)))
+        state(kind.name(), &outcome(task, self.job.view.is_over()))
     }
 
-    fn took(&self, task: &TaskRecord) -> Option<String> {
+    fn took(&self, task: &TaskView) -> Option<String> {
         took_ms(task, self.now).map(duration)
-    }
-
-    fn host(&self, task: &TaskRecord) -> Option<String> {
-        Some(format::machine(self.cluster, task.last_node?))
-    }
-
-    /// The id of the job, or of the retry, in which the task runs.
-    fn run_id(&self, task: &TaskRecord) -> &str {
-        self.cluster.job(task.job).unwrap_or(self.job).id.as_str()
-    }
-
-    fn task_url(&self, task: &TaskRecord) -> String {
-        link(&["jobs", self.run_id(task), task.id.as_str()])
     }
 
     fn row(
         &self,
-        task: &TaskRecord,
+        task: &TaskView,
         input: Option<&TaskInput>,
         line: Option<&str>,
         retry_count: u32,
     ) -> Markup {
         let id = task.id.as_str();
+        let is_picked = self.picked.is_some_and(|picked| picked.id == id);
         html! {
-            tr aria-current=[(self.picked == Some(task.key)).then_some("true")] {
+            tr aria-current=[is_picked.then_some("true")] {
                 th scope="row" {
                     @if self.can_select {
                         input.choose type="checkbox" form="chosen" name="task" value=(id)
@@ -483,7 +460,7 @@ impl TaskTable<'_> {
                     }
                     a.pick href=(self.address.with(&[("task", id)])) title="Show its log" { (id) }
                     " "
-                    a.open href=(self.task_url(task)) aria-label=(format!("Details of {id}")) {
+                    a.open href=(task_url(task)) aria-label=(format!("Details of {id}")) {
                         "›"
                     }
                 }
@@ -493,8 +470,8 @@ impl TaskTable<'_> {
                 td { (self.result(task)) }
                 td.number.minor { (retry_count) }
                 td.number { @if let Some(took) = self.took(task) { (took) } }
-                td { @if let Some(host) = self.host(task) { (host) } }
-                td.minor { (optional_timestamp(task.ended.or(start_time(task)))) }
+                td { @if let Some(host) = &task.host { (wording::node(host)) } }
+                td.minor { (optional_timestamp(task.ended.or(task.started).map(Timestamp))) }
                 @if self.has_lines {
                     td.line.last-line { @if let Some(line) = line { (line) } }
                 }
@@ -503,15 +480,21 @@ impl TaskTable<'_> {
     }
 
     /// Renders the selected task's log and its key facts.
-    fn panel(&self, task: &TaskRecord, name: &str) -> Markup {
+    fn panel(&self, request: &PageRequest, task: &TaskView) -> Markup {
+        let name = task_inputs::name_by_id(request, &task.run, &task.id);
+        let log = LogState::find(request, &task.run, &task.id).unwrap_or_default();
         html! {
             p.note data-picked=(task.id) {
                 (self.result(task))
                 @if let Some(took) = self.took(task) { " · " (took) }
-                @if let Some(host) = self.host(task) { " · " (host) }
-                " · " a href=(self.task_url(task)) { "details" }
+                @if let Some(host) = &task.host { " · " (wording::node(host)) }
+                " · " a href=(task_url(task)) { "details" }
             }
-            (task_files::render_log(self.run_id(task), task.id.as_str(), name, &LogState::of(task)))
+            (task_files::render_log(&task.run, &task.id, &name, &log))
         }
     }
+}
+
+fn task_url(task: &TaskView) -> String {
+    link(&["jobs", &task.run, &task.id])
 }

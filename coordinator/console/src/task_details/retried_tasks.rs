@@ -2,8 +2,9 @@
 //! `--resume` can add tasks at the end.
 
 use crate::PageRequest;
+use crate::job_status::shown_job::ShownJob;
 use crate::task_details::task_attempts::TaskAttempts;
-use lote_core::state::{Cluster, JobRecord, TaskRecord};
+use lote_core::state::{Cluster, TaskRecord};
 use lote_types::model::{JobKey, TaskId, TaskKey};
 
 /// Counts each task once, however often it was retried.
@@ -30,7 +31,7 @@ pub fn is_first_run(cluster: &Cluster, job: JobKey, task: &TaskRecord) -> bool {
 }
 
 /// How often a task has started again, in any run of its job. May read from disk.
-pub fn retry_count(request: &PageRequest, job: &JobRecord, task: TaskKey) -> u32 {
+pub fn retry_count(request: &PageRequest, job: &ShownJob, task: TaskKey) -> u32 {
     let repeated = request.console.api.engine.read(|cluster| {
         let task = cluster.task(task)?;
         let mut runs =
@@ -39,5 +40,5 @@ pub fn retry_count(request: &PageRequest, job: &JobRecord, task: TaskKey) -> u32
     });
 
     let Some(id) = repeated else { return 0 };
-    TaskAttempts::read(request, job.id.as_str(), id.as_str()).start_count().saturating_sub(1)
+    TaskAttempts::read(request, job.id(), id.as_str()).start_count().saturating_sub(1)
 }

@@ -4,10 +4,9 @@
 use super::retried_tasks;
 use crate::PageRequest;
 use lote_coordinator::api::native::file_storage::job_files;
-use lote_core::state::{Cluster, JobRecord, TaskRecord};
+use lote_core::state::{Cluster, TaskRecord};
 use lote_types::model::{JobKey, TaskId};
 use parking_lot::Mutex;
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -57,14 +56,9 @@ impl FormerTaskCache {
         ShownTasks { job, former: self.find_valid(cluster, job).unwrap_or_default() }
     }
 
-    /// The job together with its retries, with the counts of the tasks that are shown.
-    pub fn shown_job<'a>(&self, cluster: &'a Cluster, job: &'a JobRecord) -> Cow<'a, JobRecord> {
-        let mut shown = cluster.with_retries(job);
-        if let Some(former) = self.find_valid(cluster, job.key) {
-            let counts = &mut shown.to_mut().counts;
-            counts.succeeded = counts.succeeded.saturating_sub(former.len() as u64);
-        }
-        shown
+    /// How many of the job's succeeded tasks are not shown.
+    pub fn former_count(&self, cluster: &Cluster, job: JobKey) -> u64 {
+        self.find_valid(cluster, job).map_or(0, |former| former.len() as u64)
     }
 
     fn find_valid(&self, cluster: &Cluster, job: JobKey) -> Option<Arc<BTreeSet<TaskId>>> {

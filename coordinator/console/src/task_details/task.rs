@@ -8,7 +8,6 @@ use crate::format::{self, DisplayState, state};
 use crate::job_control::retry;
 use crate::job_control::retry::Retryable;
 use crate::job_status::job_labels;
-use crate::job_status::jobs::is_over;
 use crate::job_status::specs;
 use crate::job_status::specs::SpecRedaction;
 use crate::layout::{FormAction, HtmlPage, button, main_button};
@@ -73,13 +72,13 @@ pub async fn page(
         task_files::list(request, job, task, "", FILES_MAX).await
     };
     let is_running = details.task.state == TaskState::Running;
-    let (key, kind, state_label) = request.console.api.engine.read(|cluster| {
-        let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
-        let kind = DisplayState::from_task(cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?);
-        let label =
-            if details.is_storing { format::STORING_LABEL } else { kind.label(is_over(job)) };
-        Some((job.key, kind, label))
+    let (key, is_over) = request.console.api.engine.read(|cluster| {
+        let run = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
+        Some((run.key, run.takes_tasks().is_err()))
     })?;
+    let kind = DisplayState::from_view(&details.task);
+    let state_label =
+        if details.task.is_storing { format::STORING_LABEL } else { kind.label(is_over) };
     let redaction = SpecRedaction::for_job(request, key);
 
     let is_selected = |file: &&TaskFileEntry| file.name == address.get("file");

@@ -75,8 +75,6 @@ pub struct TaskInspection {
     /// The state of the task's run.
     pub job_state: Reported<JobState>,
     pub pool: String,
-    /// Whether the task still counts as running, but has given up its slots to store its results.
-    pub is_storing: bool,
     pub waits_because: Option<String>,
     pub waits_for_ever: Option<String>,
     pub required_slots: u16,

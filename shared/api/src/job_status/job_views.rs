@@ -132,9 +132,17 @@ pub struct JobView {
     pub succeeded: u64,
     pub failed: u64,
 
-    /// The job and its retries, the oldest first. Set by the routes for a single job.
+    // The routes for a single job, and the console, set the fields of this group.
+    /// The job and its retries, the oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub runs: Vec<RunView>,
+    /// The id of the job that this one retries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_of: Option<String>,
+    /// How many of the `failed` tasks were cancelled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cancelled: Option<u64>,
+
     /// Set by the list of the newest jobs, if the job waits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<QueuePosition>,

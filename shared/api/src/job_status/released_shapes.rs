@@ -224,7 +224,7 @@ impl From<TaskInspection> for TaskDetails {
             task: task.id,
             state: task.state.into(),
             standing: task.status,
-            is_storing: inspection.is_storing,
+            is_storing: task.is_storing,
             waits_because: inspection.waits_because,
             waits_for_ever: inspection.waits_for_ever,
             required_slots: inspection.required_slots,

@@ -90,6 +90,12 @@ pub struct TaskView {
     pub run_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<Box<TaskFailure>>,
+    /// Whether a user or a program cancelled the task. Its status is then `failed`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_cancelled: bool,
+    /// Whether the task still counts as running, but has given up its slots to store its results.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_storing: bool,
     /// A cancelled task is completed at once. This says that its process may still be writing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_still_run: bool,

@@ -9,15 +9,16 @@ use super::{
 use crate::PageRequest;
 use crate::file_storage::storage;
 use crate::format::{DisplayState, count, error_text, state};
-use crate::job_status::jobs::{is_over, pagination_links};
+use crate::job_status::jobs::pagination_links;
+use crate::job_status::shown_job::ShownJob;
 use crate::page_url::{PageUrl, encode, link};
 use crate::task_details::{retried_tasks, task_inputs};
 use futures::{StreamExt, stream};
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::clock::monotonic;
-use lote_core::state::{Cluster, JobRecord, TaskRecord};
+use lote_core::state::{Cluster, TaskRecord};
 use lote_types::format::size;
-use lote_types::model::{Attempt, JobKey, TaskKey};
+use lote_types::model::{Attempt, JobKey, TaskKey, Timestamp};
 use lote_types::spec::stored_job::StoredFolder;
 use maud::{Markup, html};
 use parking_lot::Mutex;
@@ -264,7 +265,7 @@ fn render_picture(file: &ResultFile, caption: &str, source_name: &str, is_input:
 /// Renders a placeholder for a task without a picture.
 fn render_placeholder(
     request: &PageRequest,
-    job: &JobRecord,
+    job: &ShownJob,
     run_id: &str,
     task: &GalleryTask,
     is_missing: bool,
@@ -272,7 +273,7 @@ fn render_placeholder(
     let text = match task.kind {
         _ if is_missing => "files missing",
         DisplayState::Done => "no picture",
-        kind => kind.label(is_over(job)),
+        kind => kind.label(job.view.is_over()),
     };
     html! {
         figure {
@@ -296,7 +297,7 @@ fn render_other_file(file: &ResultFile, source_name: Option<&str>) -> Markup {
 /// Finds the files of a job's folder that changed between its first start and its end.
 async fn fetch_folder_results(
     request: &PageRequest,
-    job: &JobRecord,
+    job: &ShownJob,
     path: &str,
 ) -> Option<Arc<GalleryResult>> {
     let now = monotonic();
@@ -309,10 +310,10 @@ async fn fetch_folder_results(
         let tasks = cluster.tasks_of(job.key, None).take(PAGE_SIZE);
         let from = tasks.filter_map(|task| task.started).min()?;
         let until =
-            cluster.with_retries(job).ended.unwrap_or_else(request.console.api.clock.as_ref());
+            job.view.ended.map(Timestamp).unwrap_or_else(request.console.api.clock.as_ref());
         Some(RunSpan { from, until })
     })?;
-    let outcome = Arc::new(match folder::find_changed(job.id.as_str(), path, span).await {
+    let outcome = Arc::new(match folder::find_changed(job.id(), path, span).await {
         Ok(found) => Ok(Gallery::from_results(request, found, SHARED_FILES_MAX).await),
         Err(error) => Err(error.to_string()),
     });
@@ -327,7 +328,7 @@ async fn fetch_folder_results(
 }
 
 /// Renders the results of a job that runs in its user's folder.
-async fn render_folder(request: &PageRequest, job: &JobRecord, path: &str) -> Markup {
+async fn render_folder(request: &PageRequest, job: &ShownJob, path: &str) -> Markup {
     if !folder::is_readable(request) {
         return html! {
             p { "This job runs in " code { (path) } ". The console does not list files there." }
@@ -432,14 +433,10 @@ fn find_overflow(outcomes: &[Option<Arc<GalleryResult>>]) -> Option<usize> {
     })
 }
 
-pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Markup {
-    if let Some(folder) = stored_job_folder(request, job) {
+pub async fn render(request: &PageRequest, address: &PageUrl, job: &ShownJob) -> Markup {
+    if let Some(folder) = stored_job_folder(request, job.key) {
         return render_stored_folder(request, &folder).await;
     }
-
-    let with_retries =
-        |cluster: &Cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned());
-    let Some(job) = request.console.api.engine.read(with_retries) else { return html! {} };
 
     let first_task = || {
         request.console.api.engine.read(|cluster| cluster.first_task(job.key)).unwrap_or_default()
@@ -448,7 +445,7 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
         .unwrap_or_else(|| GalleryCursor { task: first_task(), before: 0 });
     let (mut tasks, mut next) = list_tasks(request, job.key, start).await;
 
-    let finder = ResultFinder::new(request, job.id.as_str(), job.key);
+    let finder = ResultFinder::new(request, job.id(), job.key);
     let outcomes = stream::iter(&tasks)
         .map(|task| fetch_results(request, &finder, task))
         .buffered(CONCURRENT_REQUESTS_MAX);
@@ -479,8 +476,8 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
     let is_empty = !has_pictures && !has_others && shared_galleries.is_empty();
     let is_cut = listed().any(|(_, gallery)| gallery.is_cut)
         || shared_galleries.iter().any(|(_, gallery)| gallery.is_cut);
-    let folder_results = match folder::of_job(request, job.id.as_str()).filter(|_| is_empty) {
-        Some(path) => Some(render_folder(request, &job, &path).await),
+    let folder_results = match folder::of_job(request, job.id()).filter(|_| is_empty) {
+        Some(path) => Some(render_folder(request, job, &path).await),
         None => None,
     };
 
@@ -488,7 +485,7 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
         div.head {
             h2 { "Result files" }
             @if !is_empty || next.is_some() {
-                a.button href=(link(&["zip", job.id.as_str()])) { "Download all as a zip" }
+                a.button href=(link(&["zip", job.id()])) { "Download all as a zip" }
             }
         }
         @if let Some(reason) = missing.first() {
@@ -505,7 +502,7 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
         }
         @if let Some(folder_results) = &folder_results { (folder_results) }
         @else if is_empty && missing.is_empty() && !is_cut {
-            @if is_over(&job) || tasks.iter().all(|task| task.run_span.is_some()) {
+            @if job.view.is_over() || tasks.iter().all(|task| task.run_span.is_some()) {
                 p { "These tasks left no files in their working directories." }
             } @else { p { "No files yet. The files of a task appear here when it has ended." } }
         }
@@ -525,8 +522,8 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
                     @if pictures.is_empty() {
                         (render_placeholder(
                             request,
-                            &job,
-                            finder.run_id(task.run).unwrap_or(job.id.as_str()),
+                            job,
+                            finder.run_id(task.run).unwrap_or(job.id()),
                             task,
                             gallery.is_none() && task.run_span.is_some()
                         ))

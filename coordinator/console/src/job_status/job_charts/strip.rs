@@ -3,10 +3,11 @@
 
 use super::TaskScan;
 use crate::Console;
-use crate::format::{DisplayState, TaskTally};
+use crate::format::DisplayState;
+use crate::job_status::shown_job::ShownJob;
 use actix_web::rt;
+use lote_api::job_status::jobs::ReportedTaskCounts;
 use lote_coordinator::clock::monotonic;
-use lote_core::state::{JobRecord, JobTaskCounts};
 use lote_types::model::JobKey;
 use maud::{Markup, html};
 use parking_lot::Mutex;
@@ -84,7 +85,7 @@ impl StripSegments {
 }
 
 struct CachedStrip {
-    counts: JobTaskCounts,
+    counts: ReportedTaskCounts,
     has_ended: bool,
     redraw_at: Duration,
     /// The latest drawing; `None` while the job's first strip is being drawn.
@@ -97,7 +98,7 @@ pub struct StripCache(Mutex<BTreeMap<JobKey, CachedStrip>>);
 
 impl StripCache {
     /// Whether the job needs a new strip. If so, the caller must draw it.
-    fn claim_redraw(&self, job: JobKey, counts: JobTaskCounts, has_ended: bool) -> bool {
+    fn claim_redraw(&self, job: JobKey, counts: ReportedTaskCounts, has_ended: bool) -> bool {
         let mut strips = self.0.lock();
         let now = monotonic();
         let cached = strips.get(&job);
@@ -121,14 +122,12 @@ impl StripCache {
 }
 
 /// Redraws the outdated strips of these jobs, small jobs first.
-pub async fn refresh_strips(console: &Console, jobs: &[JobKey]) {
-    let mut due: Vec<(usize, JobKey)> = console.api.engine.read(|cluster| {
-        let jobs = jobs.iter().filter_map(|job| cluster.job(*job));
-        let jobs = jobs.map(|job| console.former_tasks.shown_job(cluster, job));
-        let due = jobs
-            .filter(|job| console.strips.claim_redraw(job.key, job.counts, job.ended.is_some()));
-        due.map(|job| (cluster.task_count(job.key), job.key)).collect()
-    });
+pub async fn refresh_strips(console: &Console, jobs: &[ShownJob]) {
+    let is_due = |job: &&ShownJob| {
+        console.strips.claim_redraw(job.key, job.view.counts(), job.view.ended.is_some())
+    };
+    let mut due: Vec<(u64, JobKey)> =
+        jobs.iter().filter(is_due).map(|job| (job.view.counts().total(), job.key)).collect();
     if due.is_empty() {
         return;
     }
@@ -158,12 +157,12 @@ pub async fn refresh_strips(console: &Console, jobs: &[JobKey]) {
 }
 
 /// Renders the job's cached strip, or an empty strip if the first drawing is not ready yet.
-pub fn render_strip(console: &Console, job: &JobRecord, tally: &TaskTally) -> Markup {
+pub fn render_strip(console: &Console, job: &ShownJob) -> Markup {
     let drawing = console.strips.0.lock().get(&job.key).and_then(|strip| strip.drawing.clone());
     let drawing = drawing.unwrap_or_default();
     html! {
         svg.strip viewBox=(format!("0 0 {} 14", drawing.width.max(1))) preserveAspectRatio="none"
-            role="img" aria-label=(tally.summarise(&DisplayState::ALL))
+            role="img" aria-label=(job.tally().summarise(&DisplayState::ALL))
             stroke-dasharray=[drawing.has_gaps.then_some("7 1")]
         {
             @for (kind, path) in IMPORTANCE_ORDER
@@ -213,7 +212,7 @@ mod tests {
     fn a_strip_is_made_once_for_an_ended_job_and_seldom_for_others() {
         let strips = StripCache::default();
         let job = JobKey(1);
-        let counts = |succeeded| JobTaskCounts { succeeded, ..JobTaskCounts::default() };
+        let counts = |succeeded| ReportedTaskCounts { succeeded, ..ReportedTaskCounts::default() };
         assert!(strips.claim_redraw(job, counts(1), false));
         assert!(!strips.claim_redraw(job, counts(2), false), "within ten seconds");
         assert!(strips.claim_redraw(job, counts(2), true), "its last one");

@@ -218,7 +218,6 @@ fn describe_task(
             .explain_task(task.key)
             .map(|reason| describe_job_wait(cluster, caller, remotes, job, &reason)),
         waits_for_ever: cluster.never_starts(task.key).map(|never| never.to_string()),
-        is_storing: cluster.only_stores(task),
         required_slots: task.slots,
         created: task.created.0,
         state_changed: task.state_changed.0,

@@ -63,7 +63,8 @@ pub fn job_overview(
     let (mut overview, readable_task) = engine.read(|cluster| {
         let job = cluster.job(key).ok_or(Code::JobNotFound)?;
         let mut overview = public_overview(cluster, job, clock::wall());
-        overview.name = display_name(cluster, caller, job).map(str::to_owned);
+        overview.name =
+            chosen_name(job_views::visible_name(cluster, caller, job)).map(str::to_owned);
         if !caller.may_read(cluster, job.id.as_str()) {
             return Ok::<_, Error>((overview, None));
         }
@@ -114,12 +115,7 @@ pub fn task_commands(
 }
 
 /// The job's name or id; `None` for an id such as `job-9fe937c9`, which tells a person nothing.
-pub fn display_name<'a>(
-    cluster: &'a Cluster,
-    caller: &BatchCaller,
-    job: &'a JobRecord,
-) -> Option<&'a str> {
-    let name = job_views::visible_name(cluster, caller, job);
+pub fn chosen_name(name: &str) -> Option<&str> {
     let is_random =
         |digits: &str| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     if name.strip_prefix("job-").is_some_and(is_random) { None } else { Some(name) }

@@ -87,11 +87,19 @@ pub fn job_view(cluster: &Cluster, job: &JobRecord, may_read: bool) -> JobView {
     }
 }
 
-pub(super) fn view_with_runs(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> JobView {
+/// Builds the view of a single job, which also has its runs.
+pub fn view_with_runs(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> JobView {
     let may_read = |run: &JobRecord| caller.may_read(cluster, run.id.as_str());
     let current = cluster.current_run(job).key;
     let runs = cluster.runs(job.key).map(|run| run_view(run, run.key == current, may_read(run)));
-    JobView { runs: runs.collect(), ..job_view(cluster, job, may_read(job)) }
+    let retried = job.spec.retry_of.and_then(|first| cluster.job(first));
+
+    JobView {
+        runs: runs.collect(),
+        retry_of: retried.map(|first| first.id.to_string()),
+        cancelled: Some(cluster.cancelled_count(job.key)),
+        ..job_view(cluster, job, may_read(job))
+    }
 }
 
 fn run_view(run: &JobRecord, is_current: bool, may_read: bool) -> RunView {

@@ -241,6 +241,12 @@ pub(in crate::api::native) fn task_status(cluster: &Cluster, task: &TaskRecord) 
     TaskStatus::from_state(task.state(), has_failed, job_has_ended)
 }
 
+/// Whether a user or a program cancelled the task.
+pub fn is_cancelled(task: &TaskRecord) -> bool {
+    let cause = task.failure.as_deref().and_then(FailureInfo::end_cause);
+    passes(TaskFilter::Failed, task) && cause == Some(EndCause::Cancelled)
+}
+
 /// Whether the task still counts as ending. It does so until its files are copied to the
 /// submitter's folder, because workflow tools read the files as soon as a task has ended.
 pub(in crate::api::native) fn is_ending(cluster: &Cluster, task: &TaskRecord) -> bool {
@@ -306,16 +312,14 @@ fn failure_cause(failure: &FailureInfo) -> FailureCause {
 }
 
 /// Builds the view of the routes for tasks, without the parts that are on disk.
-pub(in crate::api::native) fn view_for_caller(
-    cluster: &Cluster,
-    caller: &BatchCaller,
-    task: &TaskRecord,
-) -> TaskView {
+pub fn view_for_caller(cluster: &Cluster, caller: &BatchCaller, task: &TaskRecord) -> TaskView {
     let is_active = task.state() == TaskState::Active;
     let is_completed = task.state() == TaskState::Completed;
     let node = lookup::task_last_node(cluster, task).filter(|_| !is_active);
     let mut view = TaskView {
         node: node.map(|last| TaskNode { pool: last.pool.to_string(), id: last.node }),
+        is_cancelled: is_cancelled(task),
+        is_storing: cluster.only_stores(task),
         may_still_run: is_completed && task.held_by().is_some(),
         ..task_view(cluster, task)
     };
