@@ -140,3 +140,66 @@ def test_lote_agrees_with_the_loop_fork_and_spawn(tmp_path, name):
 @pytest.mark.parametrize("name", [name for name in ORACLE_PROGRAMS if name not in ORACLE_SAMPLE])
 def test_the_other_programs_of_the_oracle(tmp_path, name):
     check_against_the_oracle(ORACLE_PROGRAMS[name], tmp_path)
+
+
+def test_each_call_of_a_sweep_gets_its_own_values_in_a_large_module(tmp_path):
+    helper = """
+    import numpy
+    globals().update({f"CONSTANT_{number}": [0] * 50 for number in range(1_000)})
+    RATE, OPTIONS, WEIGHTS = 0, dict.fromkeys(range(1_000), 0), numpy.zeros(1, int)
+    def work(): return RATE, OPTIONS[0], int(WEIGHTS[0])
+    """
+    main = """
+    calls = []
+    for value in range(6):
+        helper.RATE = helper.OPTIONS[0] = helper.WEIGHTS[0] = value
+        calls.append(pool.submit(helper.work))
+    print([call.result() for call in calls])
+    """
+    found = run(Program("import helper", main, helper), LOTE, tmp_path / "lote")
+    assert found.stdout == f"{[(value,) * 3 for value in range(6)]}\n", found.stderr
+
+
+def test_a_task_repeats_a_set_up_on_demand_and_gets_a_large_item(tmp_path):
+    helper = """
+    import mimetypes, sqlite3
+    DATA, _is_ready, _database = {}, False, None
+    def set_up():
+        global _is_ready
+        if not _is_ready:
+            mimetypes.add_type("image/shot", ".shot")
+            _is_ready = True
+    def _connect():
+        global _database
+        _database = sqlite3.connect(":memory:")
+    def work():
+        set_up()
+        if _database is None: _connect()
+        return mimetypes.guess_type("a.shot")[0], _database.total_changes, len(DATA["train"])
+    """
+    top = "import helper\nhelper.DATA['train'] = bytes(17_000_000)"
+    main = "helper.work()\nprint(*pool.submit(helper.work).result())"
+
+    found = run(Program(top, main, helper), LOTE, tmp_path / "lote")
+    assert found.stdout == "image/shot 0 17000000\n", found.stderr
+
+
+def test_an_import_works_with_another_hook_and_does_not_copy_a_large_array(tmp_path):
+    # Pickling a `numpy.memmap` would read its whole file.
+    helper = """
+    import numpy
+    class Mapped(numpy.ndarray):
+        def __reduce_ex__(self, protocol): print("copied")
+    DATA = numpy.zeros(20_000_000, "u1").view(Mapped)
+    """
+    top = """
+    import sys
+    class Hook:
+        def find_spec(self, *args):
+            return next(filter(None, (other.find_spec(*args) for other in sys.meta_path if other is not self)), None)
+    sys.meta_path.append(Hook())
+    try: import missing
+    except ImportError: import helper
+    """
+    found = run(Program(top, "print('imported')", helper), LOTE, tmp_path / "lote")
+    assert found.stdout == "imported\n", found.stderr
