@@ -84,13 +84,18 @@ def test_a_stage_fails_if_a_task_lists_a_folder_of_which_it_got_a_part(ann):
     ann(stage % "--input ./fq/")
 
 
-def test_a_task_may_list_the_folder_of_its_output_but_not_to_find_its_inputs(ann):
+def test_a_stage_fails_if_a_task_searches_for_the_neighbours_of_its_input(ann):
     ann("lote up --detach; mkdir fq; echo 1 | tee fq/a_R1.fq >fq/a_R2.fq")
-    stage = "lote make %s --each 'fq/*_R1.fq' --store '{.}.all' '%s'"
+    stage = "lote make %s --each '%s' --store '{.}.all' %s '%s >{.}.all'"
 
-    assert "not sent your file `fq/a_R2.fq`" in ann(stage % ("mates", "cat fq/a_R*.fq >{.}.all"), 1)
-    assert "not sent your file `fq/a_R2.fq`" in ann(stage % ("late", "exec >{.}.all; cat fq/a_R*.fq"), 1)
-    ann(stage % ("parts", "rm -f {}.part*; split {} {}.part; cat {}.part* >{.}.all"))
+    assert "not sent your file `fq/a_R2.fq`" in ann(stage % ("mates", "fq/*_R1.fq", "", "cat {} fq/a_R*.fq"), 1)
+    assert "looked for `a_R2.fq`" in ann("cd fq; " + stage % ("top", "*_R1.fq", "", "cat a_R*.fq"), 1)
+
+    ann("lote storage cp fq lote:reads/fq; rm -r fq")
+    for name, line in [("listed", "cat fq/a_R*"), ("probed", "(cat fq/a_R2.fq || true)")]:
+        assert "`lote:reads/fq/a_R2.fq`" in ann(stage % (name, "lote:reads/fq/*_R1.fq", "", line), 1)
+        assert "0 to run" in ann(stage % (name, "lote:reads/fq/*_R1.fq", "--ignore lote:reads/fq", line))
+    ann(stage % ("all", "lote:reads/fq/", "", "cat fq/*.fq"))
 
 
 def test_in_a_lab_a_stage_fails_if_its_task_may_not_read_what_its_user_can(user):
@@ -160,6 +165,10 @@ def test_a_stage_notices_edits_of_what_its_task_has_made(ann):
     assert "bias` has appeared" in ann(f"echo 3 >~/conf/bias; {stage}")
     assert ann("cat fit/out/r").split() == ["2", "3"]
 
+    stage = "cd fit; lote make own --with . --store r '[ -e conf ] || echo 1 >conf; cat conf >r'"
+    ann(stage)
+    assert "`conf` has appeared" in ann(f"echo 2 >fit/conf; {stage}")
+
 
 SQL = "/usr/bin/python3 -c 'import sqlite3, sys; print(*sqlite3.connect(sys.argv[1]).execute(sys.argv[2]))' ~/runs.db"
 # Each case has a set-up, a line, and a change after which the line has to run again.
@@ -178,6 +187,11 @@ DOUBTFUL_CHANGES = {
         "ln -sfn v2 ~/now",
     ),
     "a file of the system that the line names": ("echo 1 >/run/data/n", "cat /run/data/n", "echo 22 >/run/data/n"),
+    "a new match directly in a temporary folder": (
+        "echo 1 >/dev/shm/a1.csv",
+        "cat /dev/shm/a*.csv",
+        "echo 2 >/dev/shm/a2.csv",
+    ),
     "a commit that is only in the -wal": (
         f"{SQL} 'pragma journal_mode=wal'; {SQL} 'create table t(v)'",
         f"{SQL} 'select count(*) from t'",
@@ -191,7 +205,7 @@ DOUBTFUL_CHANGES = {
 
 @pytest.mark.parametrize("options", ["", "--store r"])
 def test_a_doubt_about_a_file_causes_a_run(ann, options):
-    ann.as_root("mkdir -m 777 /run/data")
+    ann.as_root("mkdir -m 777 /run/data; mount -t tmpfs none /dev/shm")
     ann("lote up --detach")
     for number, (case, (set_up, line, change)) in enumerate(DOUBTFUL_CHANGES.items()):
         stage = f"lote make case{number} {options} {shlex.quote(f'{line} >r')}"
@@ -484,12 +498,16 @@ def test_in_a_lab_another_user_learns_nothing_from_the_lists_of_a_shared_stage(l
             assert "private-plan" not in other(line)
 
 
-def test_a_waiting_submission_fails_if_a_task_lacked_a_file_of_the_folder(ann):
-    ann("lote up --detach; echo 7 >rate")
-    job = "lote submit --id j --resume --wait --store r %s --shell 'name=ra; cat ${name}te >r || echo 1 >r'"
+def test_each_command_that_waits_fails_if_a_task_lacked_a_file_of_the_folder(ann):
+    ann("lote up --detach; mkdir fit; cd fit; echo 7 >rate; echo rate >.loteignore")
+    line = "--shell 'name=ra; cat ${name}te >r || echo 1 >r'"
+    job = f"cd fit; lote submit --id j --resume --with . --store r --store-in lote:out %s {line}"
 
-    assert "looked for `rate`" in ann(job % "--store-in lote:out", 1)
-    ann(job % "--store-in lote:out --ignore rate")
+    assert "looked for `rate`" in ann(f"cd fit; lote run --store r --store-in lote:once {line}", 1)
+    assert "fit/rate`" in ann(job % "" + "; cd ..; lote wait j", 1)
+    assert "fit/rate`" in ann("lote retry j --tasks 1 --wait", 1)
+    assert "looked for `rate`" in ann(job % "--wait", 1)
+    ann(job % "--wait --ignore rate" + " && lote wait j")
 
 
 def test_a_library_path_into_the_project_is_passed(ann):

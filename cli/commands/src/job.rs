@@ -143,7 +143,9 @@ pub enum JobCommand {
 pub fn main(command: JobCommand) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
         match command {
-            JobCommand::Submit(submit) => return submit::submit(*submit, &StoredJobs).await,
+            JobCommand::Submit(submit) => {
+                return submit::submit(*submit, &StoredJobs::default()).await;
+            }
             JobCommand::Wait { all: true, common, .. } => return wait::wait_for_own(&common).await,
             JobCommand::Wait { job, common, .. } => {
                 return wait::wait_for_named(&common, &job, false).await;

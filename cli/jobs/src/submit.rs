@@ -277,21 +277,24 @@ async fn submit_and_report(
         Some(id) if job.waits => EndedRuns::fetch(&client, id).await,
         _ => EndedRuns::default(),
     };
-    let CreatedJob { id, count, resume, final_check } = submitter.create(&client, &mut job).await?;
+    let CreatedJob { id, count, resume } = submitter.create(&client, &mut job).await?;
     if job.waits {
         origin_record::CollectRecord::remember(&client, &id, &job.collect).await;
         let output = job.common.output;
-        let exit_code =
-            follow::progress::wait_and_prune(&client, &id, output, resume.as_ref(), &earlier_runs)
-                .await;
+        let resume = resume.as_ref();
+        let exit_code = follow::progress::wait_and_prune(
+            &client,
+            &id,
+            output,
+            submitter,
+            resume,
+            &earlier_runs,
+        )
+        .await;
         let exit_code = follow::endless_wait::cancel_if_endless(&client, &id, exit_code).await;
-        let verdict = match final_check {
-            Some(check) => check.await,
-            None => Ok(()),
-        };
         collect::collect_files(&client, &id, &job.collect, Path::new("."), Some(started_at))
             .await?;
-        return exit_code.and_then(|code| verdict.map(|()| code));
+        return exit_code;
     }
 
     match job.common.output {

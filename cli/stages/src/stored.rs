@@ -22,19 +22,33 @@ mod tasks;
 
 use anyhow::bail;
 use async_trait::async_trait;
-use futures::FutureExt;
 use lote_client::Client;
 use lote_client::common_options::client;
 use lote_jobs::submit::LocalJob;
 use lote_jobs::submit::placement::destination::SubmitDestination;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_jobs::submit::submitter::{CreatedJob, Submitter};
+use observation::{StageObserver, ended_job};
+use std::cell::RefCell;
 use std::process::ExitCode;
-use submission::{PendingJob, check_ended_job};
+use submission::PendingJob;
 use tasks::StoredTasks;
 
 /// Submits the stored jobs that are no stages of `lote make`.
-pub struct StoredJobs;
+#[derive(Default)]
+pub struct StoredJobs {
+    submitted: RefCell<OwnSubmission>,
+}
+
+/// What the running command has submitted.
+#[derive(Default)]
+enum OwnSubmission {
+    #[default]
+    Nothing,
+    /// It has no task to run, or is not observed.
+    NeedsNoCheck,
+    Observed(Box<StageObserver>),
+}
 
 #[async_trait(?Send)]
 impl Submitter for StoredJobs {
@@ -64,11 +78,20 @@ impl Submitter for StoredJobs {
             mirror.discard(client).await;
         }
 
-        let (mut created, observer) = submitted?;
-        if let Some(observer) = observer.filter(|_| created.count > 0) {
-            let check = check_ended_job(client.clone(), created.id.clone(), observer);
-            created.final_check = Some(check.boxed_local());
-        }
+        let (created, observer) = submitted?;
+        self.submitted.replace(match observer {
+            Some(observer) if created.count > 0 => OwnSubmission::Observed(Box::new(observer)),
+            _ => OwnSubmission::NeedsNoCheck,
+        });
         Ok(created)
+    }
+
+    async fn report_wrong_files(&self, client: &Client, job: &str) -> bool {
+        let own = match self.submitted.take() {
+            OwnSubmission::Nothing => None,
+            OwnSubmission::NeedsNoCheck => return false,
+            OwnSubmission::Observed(observer) => Some(*observer),
+        };
+        ended_job::report_wrong_files(client, job, own).await
     }
 }

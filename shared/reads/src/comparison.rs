@@ -6,7 +6,9 @@
 mod absent_data;
 mod changed_variables;
 mod code;
+mod input_sources;
 mod look_alikes;
+mod neighbours;
 mod paths;
 #[cfg(test)]
 mod tests;
@@ -20,12 +22,15 @@ use absent_data::AbsentData;
 pub use changed_variables::ChangedVariables;
 pub use code::Suspects;
 use code::{CodeSearch, Question};
+pub use input_sources::{InputSource, is_stored_path};
 use look_alikes::LookAlikes;
 pub use look_alikes::Resemblance;
 use lote_shared::snapshots::index::as_path;
 use lote_types::model::files::result_stamp::{Digest, ListId};
+use neighbours::KnownNeighbours;
 use paths::PathComparison;
 pub use paths::{is_by_product_name, is_python_module};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use unsent_files::UnsentFiles;
@@ -39,7 +44,8 @@ pub enum Change {
     Changed(PathBuf),
     Appeared(PathBuf),
     Gone(PathBuf),
-    /// The user's folder has this file, but the task looked for it in vain.
+    /// The user has this file, but the task looked for it in vain. This and the next path may be
+    /// [in the cluster's storage](is_stored_path).
     Lacked(PathBuf),
     /// The task has listed this file's folder, of which it got only other files.
     Unlisted(PathBuf),
@@ -131,8 +137,9 @@ pub trait LocalFiles {
     fn delivering_stage(&mut self, folder: &Path) -> Option<String>;
 }
 
-/// Where a stage is compared.
-#[derive(Debug, Default)]
+/// Where a stage is compared. It is a part of stored records.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Surroundings {
     /// The stage's name, in lower case.
     pub stage: String,
@@ -146,6 +153,7 @@ pub struct Surroundings {
     pub cache_folder: Option<PathBuf>,
     pub temporary_folders: Vec<PathBuf>,
     /// See [`ListPart::site`].
+    #[serde(skip)]
     pub site: Digest,
     /// The ids by which workers know this machine.
     pub machines: Vec<String>,
@@ -183,19 +191,25 @@ impl Surroundings {
     }
 }
 
-/// What only the command that submits a stage knows about it.
-#[derive(Debug, Default)]
+/// What only the command that submits a stage knows about it. It is a part of stored records, which
+/// leave out what can be fetched again, and what only a change of variables needs.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct StageCommand {
     /// The words of the command, or lines of shell.
-    pub texts: Vec<Vec<u8>>,
+    pub texts: Vec<String>,
+    /// The patterns for names that those texts have, such as `*.csv`.
+    pub name_patterns: BTreeSet<String>,
     /// The code among the inputs, by its path in a task's folder.
+    #[serde(skip)]
     pub input_code: Vec<(PathBuf, Vec<u8>)>,
     /// The local files that are sent with the job.
     pub files: Vec<PathBuf>,
     /// The local inputs of all tasks. They are searched only for variables.
+    #[serde(skip)]
     pub local_inputs: Vec<PathBuf>,
-    /// The subfolders from which tasks get single local inputs.
-    pub input_folders: BTreeSet<PathBuf>,
+    pub input_sources: Vec<InputSource>,
+    #[serde(skip)]
     pub project: ProjectFiles,
     /// The files of the project that resemble those of an input folder.
     pub look_alikes: BTreeMap<PathBuf, Resemblance>,
@@ -288,7 +302,13 @@ pub fn compare(
     files: &mut dyn LocalFiles,
 ) -> Comparison {
     let written = written::find_own_paths(parts, surroundings, files);
-    let paths = PathComparison { surroundings, command, written, unsent: UnsentFiles::default() };
+    let paths = PathComparison {
+        surroundings,
+        command,
+        written,
+        unsent: UnsentFiles::default(),
+        neighbours: KnownNeighbours::default(),
+    };
 
     let mut findings = BTreeMap::new();
     for (digest, part) in parts {

@@ -104,13 +104,8 @@ pub enum Fact {
     InputListing(Vec<Vec<u8>>),
     /// The task has opened this file of its project, which it may have found by a search.
     Opened,
-    /// A subfolder that the task has both listed and written into. The worker replaces this by a
-    /// [`Fact::InputListing`], or drops it.
-    OutputListing {
-        names: Vec<Vec<u8>>,
-        /// The sent files that the task first used after the listing.
-        used_later: Vec<Vec<u8>>,
-    },
+    /// The task has looked for this path of its project in vain, and has then made it.
+    Created,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,7 +189,7 @@ impl Entry {
     }
 
     fn needs_carrier(&self) -> bool {
-        matches!(self.fact, Fact::Denied | Fact::InputListing(_) | Fact::Opened)
+        matches!(self.fact, Fact::Denied | Fact::InputListing(_) | Fact::Opened | Fact::Created)
     }
 
     pub fn is_sent(&self) -> bool {
@@ -233,7 +228,8 @@ mod tests {
 
     #[test]
     fn later_facts_are_stored_as_ones_that_version_19_knows() {
-        let facts = [Fact::Denied, Fact::InputListing(vec![b"a".to_vec()]), Fact::Opened];
+        let listing = Fact::InputListing(vec![b"a".to_vec()]);
+        let facts = [Fact::Denied, listing, Fact::Opened, Fact::Created];
         let entries = facts.map(|fact| Entry { path: b"in".to_vec(), place: Place::Task, fact });
         let part = ListPart { entries: entries.into(), ..ListPart::default() };
 

@@ -2,12 +2,13 @@
 
 use crate::list::{BYTES_MAX, Blindness, Entry, Fact, ListPart, Listing, Place, ending};
 use crate::project::ProjectFiles;
-use crate::words::{self, Edges};
+use lote_shared::file_pattern::matches_path;
 use lote_shared::snapshots::index::as_path;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// A tracer outlives an upgrade of its worker, so later builds have to read this version too.
 const VERSION: u8 = 1;
@@ -36,7 +37,8 @@ pub struct TracedTask<'a> {
     pub project: &'a ProjectFiles,
     /// Whether the project's first tree is beneath the task's folder.
     pub is_in_project: bool,
-    pub command_line: &'a str,
+    /// The patterns of the task's results.
+    pub result_patterns: &'a [&'a str],
 }
 
 impl Trace {
@@ -76,6 +78,8 @@ impl Trace {
                     task.complete(entry).into_iter().chain(generalized)
                 });
                 (common.entries, own.entries) = entries.partition(Entry::is_installed);
+                common.entries.dedup();
+                own.entries.dedup();
                 common.commands = commands;
             }
         }
@@ -85,18 +89,9 @@ impl Trace {
 
 impl TracedTask<'_> {
     /// Fills in what was sent. Returns `None` for a declared input, which the fingerprint covers.
-    fn complete(&self, mut entry: Entry) -> Option<Entry> {
+    fn complete(&self, entry: Entry) -> Option<Entry> {
         if !entry.is_sent() || entry.fact == Fact::Missing {
             return Some(entry);
-        }
-        if let Fact::OutputListing { names, used_later } = entry.fact {
-            // Programs list the folder of their output, for example to remove temporary files. Only
-            // an input that the task had no other way to find shows a search for inputs.
-            let inputs = self.without_project(&entry.path, used_later);
-            if inputs.iter().all(|name| self.is_named(name)) {
-                return None;
-            }
-            entry.fact = Fact::InputListing(names);
         }
         if let Fact::InputListing(names) = entry.fact {
             let names = self.without_project(&entry.path, names);
@@ -105,6 +100,9 @@ impl TracedTask<'_> {
         }
         if entry.place == Place::Task && !self.is_in_project {
             return None;
+        }
+        if entry.fact == Fact::Created {
+            return self.generalize_creation(entry);
         }
 
         let path = self.project.trees.first()?.0.join(as_path(&entry.path));
@@ -119,11 +117,28 @@ impl TracedTask<'_> {
         Some(Entry { fact, ..entry })
     }
 
-    /// Whether the command line has this name of a file, however that is quoted.
-    fn is_named(&self, name: &[u8]) -> bool {
-        let unquote = |text: &str| text.replace(['\'', '"', '\\'], "");
-        let name = unquote(&String::from_utf8_lossy(name));
-        words::find(unquote(self.command_line).as_bytes(), &[&name], Edges::FileName).is_some()
+    /// Moves a [`Fact::Created`] up to the first name that the project lacks, and drops it for a
+    /// result. Otherwise most tasks would have a list of their own.
+    fn generalize_creation(&self, entry: Entry) -> Option<Entry> {
+        let (root, _) = self.project.trees.first()?;
+        let is_sent = |path: &Path| self.project.fact(&root.join(path)).is_some();
+        let path = as_path(&entry.path);
+        if entry.place == Place::Task && self.is_result(path) {
+            return None;
+        }
+
+        let first = path.ancestors().find(|it| !is_sent(it) && it.parent().is_some_and(is_sent))?;
+        let path = first.as_os_str().as_encoded_bytes().to_vec();
+        Some(Entry { path, ..entry })
+    }
+
+    /// Whether a pattern of results matches this path or a folder above it, or begins with it.
+    fn is_result(&self, path: &Path) -> bool {
+        self.result_patterns.iter().any(|pattern| {
+            let mut paths = path.ancestors().map(Path::to_string_lossy);
+            Path::new(pattern).starts_with(path)
+                || paths.any(|path| !path.is_empty() && matches_path(pattern, &path))
+        })
     }
 
     /// Leaves only the inputs among the names in a subfolder of the task.
@@ -159,7 +174,11 @@ mod tests {
     use super::*;
     use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex};
 
-    fn own_facts(project: &ProjectFiles, command_line: &str, facts: &[(&str, Fact)]) -> Vec<Fact> {
+    fn own_entries(
+        project: &ProjectFiles,
+        result_patterns: &[&str],
+        facts: &[(&str, Fact)],
+    ) -> Vec<Entry> {
         let to_entry = |(path, fact): &(&str, Fact)| Entry {
             path: path.as_bytes().to_vec(),
             place: Place::Task,
@@ -170,9 +189,13 @@ mod tests {
 
         let is_in_project = !project.trees.is_empty();
         let header = ListPart::default();
-        let task = TracedTask { header, sent: Digest(0), project, is_in_project, command_line };
+        let task = TracedTask { header, sent: Digest(0), project, is_in_project, result_patterns };
         let [_, own] = Trace::decode(&trace.encode().unwrap()).unwrap().into_parts(task);
-        own.entries.into_iter().map(|entry| entry.fact).collect()
+        own.entries
+    }
+
+    fn own_facts(project: &ProjectFiles, facts: &[(&str, Fact)]) -> Vec<Fact> {
+        own_entries(project, &[], facts).into_iter().map(|entry| entry.fact).collect()
     }
 
     fn listing(names: &str) -> Listing {
@@ -188,7 +211,7 @@ mod tests {
             ("local.ini", Fact::Missing),
         ];
         assert_eq!(
-            own_facts(&ProjectFiles::default(), "", &seen),
+            own_facts(&ProjectFiles::default(), &seen),
             [Fact::ScratchListing(listing(".csv .py")), Fact::Missing]
         );
 
@@ -196,7 +219,7 @@ mod tests {
         let entries = vec![TreeEntry { path: b"fit.py".to_vec(), content, ..TreeEntry::default() }];
         let trees = vec![("/p".into(), TreeIndex { entries, ..TreeIndex::default() })];
         assert_eq!(
-            own_facts(&ProjectFiles { trees }, "", &seen),
+            own_facts(&ProjectFiles { trees }, &seen),
             [
                 Fact::Link(b"x".to_vec()),
                 Fact::Listing(listing("fit.py")),
@@ -207,19 +230,15 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_of_an_output_folder_counts_if_it_has_led_to_an_input() {
-        for (line, input, counts) in [
-            ("cat fq/a_R*.fq >fq/a.all", "a_R1.fq", true),
-            ("cat fq/a_R*.fq >fq/a_R1.fq.all", "a_R1.fq", true),
-            ("rm -f fq/*.tmp; trim --in=fq/a_R1.fq >fq/a.all", "a_R1.fq", false),
-            (r"rm -f fq/*.tmp; trim 'fq/it'\''s'.fq >fq/a.all", "it's.fq", false),
-        ] {
-            let names = vec![Vec::from(input), Vec::from("a.all")];
-            let seen = Fact::OutputListing { names: names.clone(), used_later: vec![input.into()] };
+    fn a_created_path_is_kept_in_a_project_unless_it_is_a_result() {
+        let project = ProjectFiles { trees: vec![("/p".into(), TreeIndex::default())] };
+        let paths = ["7.out", "conf", "plots", "plots/7/a.png", "work/7.a", "work/7.b"];
+        let seen = paths.map(|path| (path, Fact::Created));
+        let results = ["*.out", "plots/7/"];
 
-            let expected = Vec::from_iter(counts.then_some(Fact::InputListing(names)));
-            assert_eq!(own_facts(&ProjectFiles::default(), line, &[("fq", seen)]), expected);
-        }
+        let kept = own_entries(&project, &results, &seen).into_iter().map(|entry| entry.path);
+        assert_eq!(Vec::from_iter(kept), [b"conf", b"work"]);
+        assert_eq!(own_entries(&ProjectFiles::default(), &results, &seen), []);
     }
 
     #[test]

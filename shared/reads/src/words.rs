@@ -13,8 +13,6 @@ pub enum Edges {
     Pattern,
     /// The word is a whole argument or string, or the last name of a path in one.
     Argument,
-    /// The word is the whole name of a file, and not the beginning of another: `a.fq.gz`.
-    FileName,
     Any,
 }
 
@@ -24,7 +22,6 @@ impl Edges {
             Edges::Identifier => |byte| byte.is_ascii_alphanumeric() || byte == b'_',
             Edges::Part => |byte| byte.is_ascii_alphanumeric(),
             Edges::Capitals => |byte| byte.is_ascii_uppercase() || byte == b'_',
-            Edges::FileName => |byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte),
             Edges::Pattern => return b"*\"'".contains(&before) && !after.is_ascii_alphanumeric(),
             Edges::Argument => {
                 return b"\0 \"'/".contains(&before) && b"\0 \"';)|>".contains(&after);

@@ -37,8 +37,6 @@ pub struct Recorder {
     young_files: BTreeMap<Vec<u8>, FileContent>,
     /// Like `opened`, for the files in the task's folder.
     opened_in_task: BTreeSet<Vec<u8>>,
-    /// For each listed folder of the task, the sent files that it first used after the listing.
-    used_after_listing: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
     /// The paths of the machine that the task was not allowed to reach, read or list.
     denied: BTreeSet<Vec<u8>>,
     commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
@@ -105,7 +103,6 @@ impl Recorder {
             opened: BTreeSet::new(),
             young_files: BTreeMap::new(),
             opened_in_task: BTreeSet::new(),
-            used_after_listing: BTreeMap::new(),
             denied: BTreeSet::new(),
             commands: BTreeMap::new(),
             version: 0,
@@ -118,6 +115,11 @@ impl Recorder {
 
     fn open(&mut self, thread: pid_t, path: &[u8], flags: OpenFlags) {
         let access = flags.access();
+        // Such a name is usually a random one, for which the task has not looked.
+        if flags.is_exclusive() && self.is_new_among_sent(thread, path, access) {
+            return self.write(thread, path, access);
+        }
+
         let is_missing = if flags.reads() {
             self.read_content(thread, path, access)
         } else if flags.empties() {
@@ -133,6 +135,13 @@ impl Recorder {
         if is_written || (flags.writes() && self.is_program_state(thread, path, access)) {
             self.write(thread, path, access);
         }
+    }
+
+    /// Whether the path is in the task's folder or project, and nothing is there.
+    fn is_new_among_sent(&mut self, thread: pid_t, path: &[u8], access: Access) -> bool {
+        let (real, found) = self.resolve(thread, path, access);
+        found == Found::Missing
+            && matches!(self.places.classify(&real), Some((Area::Task | Area::Project, _)))
     }
 
     /// Libraries update their databases in hidden folders. Elsewhere, a database that changes
@@ -232,6 +241,9 @@ impl Recorder {
             }
             self.written.insert(listed.to_vec(), WrittenPath { is_outside, before: found });
             self.version += 1;
+        } else if matches!(self.facts.get(listed), Some((_, Fact::Missing))) {
+            // The trace depends on whether the task leaves something there.
+            self.version += 1;
         }
     }
 
@@ -287,6 +299,11 @@ impl Recorder {
                 add(path, *place, content.map_or_else(|| fact.clone(), |it| Fact::Content(*it)));
             }
         }
+        for (path, (place, fact)) in &self.facts {
+            if *fact == Fact::Missing && self.has_made_lasting(path) {
+                add(path, *place, Fact::Created);
+            }
+        }
         for path in self.denied.iter().filter(|path| !self.is_in_own_folder(path)) {
             add(path, Place::Machine, Fact::Denied);
         }
@@ -327,12 +344,27 @@ impl Recorder {
         if folder.is_empty() {
             return None;
         }
-        if self.written_names(folder).next().is_none() {
-            return Some(Fact::InputListing(names.to_vec()));
+
+        let was_sent = |name: &&Vec<u8>| {
+            let written = self.written.get(&[folder, b"/", name.as_slice()].concat());
+            written.is_none_or(|written| written.before != Found::Missing)
+        };
+        let sent: BTreeSet<Vec<u8>> = names.iter().filter(was_sent).cloned().collect();
+        (!sent.is_empty()).then(|| Fact::InputListing(sent.into_iter().collect()))
+    }
+
+    /// Whether the task has made this path of its folder or project, and not as a temporary one.
+    /// A database removes its `-wal`, but the commits of its other users are in that file.
+    fn has_made_lasting(&self, path: &[u8]) -> bool {
+        if self.written.get(path).is_none_or(|written| written.is_outside) {
+            return false;
         }
 
-        let used_later = self.used_after_listing.get(folder)?.clone();
-        Some(Fact::OutputListing { names: names.to_vec(), used_later })
+        let real = match &self.places.task_folder {
+            Some(folder) if !path.starts_with(b"/") => [folder.as_slice(), b"/", path].concat(),
+            _ => path.to_vec(),
+        };
+        path.ends_with(b"-wal") || disk::look(&self.path(&real)) != Found::Missing
     }
 
     /// Whether the task has listed both its own folder and that of this file in it.
@@ -433,11 +465,6 @@ impl Recorder {
             (_, Found::Link(target)) => Fact::Link(target),
             (_, Found::File(stamp)) => Fact::File(stamp),
         };
-
-        let (folder, name) = split(listed);
-        if area == Area::Task && fact == Fact::Present && self.has_listed(folder) {
-            self.used_after_listing.entry(folder.to_vec()).or_default().push(name.to_vec());
-        }
 
         let place = self.place(area, real);
         if area == Area::Machine

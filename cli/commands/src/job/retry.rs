@@ -18,6 +18,7 @@ use lote_jobs::follow::progress::INTERRUPTED_EXIT_CODE;
 use lote_jobs::submit::lists::table_rows;
 use lote_jobs::submit::{ProgramRecord, warn_about_newer_script};
 use lote_jobs::{follow, local_programs};
+use lote_stages::stored::StoredJobs;
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{note, output, say};
 use lote_types::parse::array_ranges::TaskNumbers;
@@ -151,7 +152,7 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         return wait_and_collect(&client, &job, &collected, output).await;
     }
     if arguments.wait {
-        return follow::progress::wait(&client, &job, output).await;
+        return follow::progress::wait(&client, &job, output, &StoredJobs::default()).await;
     }
 
     labels::look_up(&client, &job).await;
@@ -177,7 +178,7 @@ async fn wait_and_collect(
     collected: &CollectRecord,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    let exit_code = follow::progress::wait(client, run, output).await;
+    let exit_code = follow::progress::wait(client, run, output, &StoredJobs::default()).await;
     if exit_code.as_ref().is_ok_and(|code| *code == INTERRUPTED_EXIT_CODE.into()) {
         note!("when it has finished, run `{}`", collected.command());
     } else {
@@ -207,7 +208,7 @@ async fn report_restart(
 ) -> anyhow::Result<ExitCode> {
     let output = arguments.common.output;
     if arguments.wait {
-        return follow::progress::wait(client, job, output).await;
+        return follow::progress::wait(client, job, output, &StoredJobs::default()).await;
     }
 
     let text = format!(

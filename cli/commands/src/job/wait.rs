@@ -9,6 +9,7 @@ use lote_client::common_options::{ClientOptions, client};
 use lote_client::connection::outage_retry::with_retries;
 use lote_client::jobs::reference;
 use lote_jobs::follow::progress::{INTERRUPTED_EXIT_CODE, wait_for_all, wait_for_each};
+use lote_stages::stored::StoredJobs;
 use lote_terminal::note;
 use lote_types::model::Timestamp;
 use std::collections::BTreeSet;
@@ -34,7 +35,7 @@ pub(super) async fn wait_for_named(
         };
         ids.push(if jobs.len() > 1 { id.or_else(reference::keep_as_id)? } else { id? });
     }
-    wait_for_all(&client, &ids, common.output).await
+    wait_for_all(&client, &ids, common.output, &StoredJobs::default()).await
 }
 
 /// Waits until none of the caller's jobs is unfinished. Jobs and retries that are submitted in the
@@ -54,7 +55,7 @@ pub(super) async fn wait_for_own(common: &ClientOptions) -> anyhow::Result<ExitC
         }
 
         let ids: Vec<String> = jobs.into_iter().map(|job| job.id).collect();
-        let outcome = wait_for_each(&client, &ids, common.output).await;
+        let outcome = wait_for_each(&client, &ids, common.output, &StoredJobs::default()).await;
         if outcome == ExitCode::from(INTERRUPTED_EXIT_CODE) {
             return Ok(outcome);
         }

@@ -19,7 +19,7 @@ use lote_types::spec::stored_job::{InputPath, is_folder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// How a mirror differs from the local inputs.
 pub struct MirrorUpdate {
@@ -30,8 +30,6 @@ pub struct MirrorUpdate {
     contents: Vec<BlobFingerprint>,
     /// The inputs that are whole folders.
     pub folders: Vec<String>,
-    /// The subfolders of a task's folder that lead to an input, and so may lack other local files.
-    pub parent_folders: BTreeSet<PathBuf>,
     uploads: BTreeMap<String, Upload>,
     /// The permission bits of the inputs whose copies differ only in those. That is no reason to
     /// run a task again.
@@ -136,17 +134,7 @@ impl MirrorUpdate {
         }
         checksums.save();
 
-        let parent_folders = find_parent_folders(&container, inputs);
-        Ok(MirrorUpdate {
-            container,
-            files,
-            contents,
-            folders,
-            parent_folders,
-            uploads,
-            new_modes,
-            extra,
-        })
+        Ok(MirrorUpdate { container, files, contents, folders, uploads, new_modes, extra })
     }
 
     pub fn contents(&self) -> MirrorContents {
@@ -248,18 +236,6 @@ pub(super) fn permission_bits(metadata: &fs::Metadata) -> u32 {
 fn names_in<'i>(container: &str, inputs: &'i [String]) -> impl Iterator<Item = &'i str> {
     let paths = inputs.iter().map(|input| InputPath::parse(input));
     paths.filter(move |path| path.container == container).map(|path| path.name)
-}
-
-fn find_parent_folders(container: &str, inputs: &[Vec<String>]) -> BTreeSet<PathBuf> {
-    let paths = inputs.iter().flatten().map(|input| InputPath::parse(input));
-    let mut folders = BTreeSet::new();
-    for path in paths.filter(|path| path.container == container) {
-        let destination = PathBuf::from(path.destination());
-        folders.extend(destination.ancestors().skip(1).map(Path::to_owned));
-    }
-
-    folders.remove(Path::new(""));
-    folders
 }
 
 fn read_metadata(name: &str) -> anyhow::Result<fs::Metadata> {

@@ -6,6 +6,7 @@ use super::pruning::Pruning;
 use super::task_events::TaskEventPoller;
 use super::time_left::Countdown;
 use super::{failure_origin, failures, stored_files, usage_summary};
+use crate::submit::submitter::Submitter;
 use anyhow::{Context, ensure};
 use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -53,8 +54,14 @@ pub struct StoredResume {
     pub recipe_serial: Option<u64>,
 }
 
-pub async fn wait(client: &Client, job: &str, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    wait_and_prune(client, job, output, None, &EndedRuns::default()).await
+/// `stored` checks the job if it is a stored one.
+pub async fn wait(
+    client: &Client,
+    job: &str,
+    output: OutputFormat,
+    stored: &dyn Submitter,
+) -> anyhow::Result<ExitCode> {
+    wait_and_prune(client, job, output, stored, None, &EndedRuns::default()).await
 }
 
 /// Like [`wait`], but prunes before it accounts for the job's results.
@@ -62,10 +69,11 @@ pub(crate) async fn wait_and_prune(
     client: &Client,
     job: &str,
     output: OutputFormat,
+    stored: &dyn Submitter,
     resume: Option<&StoredResume>,
     earlier_runs: &EndedRuns,
 ) -> anyhow::Result<ExitCode> {
-    Ok(match wait_and_report(client, job, output, resume, earlier_runs).await? {
+    Ok(match wait_and_report(client, job, output, stored, resume, earlier_runs).await? {
         WaitOutcome::Succeeded => ExitCode::SUCCESS,
         WaitOutcome::Failed => ExitCode::FAILURE,
         WaitOutcome::Interrupted => ExitCode::from(INTERRUPTED_EXIT_CODE),
@@ -77,18 +85,24 @@ pub async fn wait_for_all(
     client: &Client,
     jobs: &[String],
     output: OutputFormat,
+    stored: &dyn Submitter,
 ) -> anyhow::Result<ExitCode> {
     match jobs {
-        [job] => wait(client, job, output).await,
-        _ => Ok(wait_for_each(client, jobs, output).await),
+        [job] => wait(client, job, output, stored).await,
+        _ => Ok(wait_for_each(client, jobs, output, stored).await),
     }
 }
 
 /// Like [`wait_for_all`], but prints the error of a single job too, instead of returning it.
-pub async fn wait_for_each(client: &Client, jobs: &[String], output: OutputFormat) -> ExitCode {
+pub async fn wait_for_each(
+    client: &Client,
+    jobs: &[String],
+    output: OutputFormat,
+    stored: &dyn Submitter,
+) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for job in jobs {
-        match wait_and_report(client, job, output, None, &EndedRuns::default()).await {
+        match wait_and_report(client, job, output, stored, None, &EndedRuns::default()).await {
             Ok(WaitOutcome::Succeeded) => {}
             Ok(WaitOutcome::Failed) => code = ExitCode::FAILURE,
             Ok(WaitOutcome::Interrupted) => return ExitCode::from(INTERRUPTED_EXIT_CODE),
@@ -106,6 +120,7 @@ fn wait_and_report<'a>(
     client: &'a Client,
     job: &'a str,
     output: OutputFormat,
+    stored: &'a dyn Submitter,
     resume: Option<&'a StoredResume>,
     earlier_runs: &'a EndedRuns,
 ) -> LocalBoxFuture<'a, anyhow::Result<WaitOutcome>> {
@@ -128,7 +143,7 @@ fn wait_and_report<'a>(
         if let Some(pruning) = resume.and_then(|resume| resume.pruning.as_ref()) {
             pruning.run(client).await?;
         }
-        let lacks_results = stored_files::report(client, job, !ended.has_succeeded()).await;
+        let lacks_results = stored_files::report(client, job, stored, !ended.has_succeeded()).await;
         if ended.has_reached_max_failures {
             let message = wording::failure_limit_reached(job);
             return Err(command_error(CommandCode::MaxFailuresReached, message));

@@ -2,6 +2,7 @@
 //! and whether older files are among them.
 
 use crate::local_time::format_local;
+use crate::submit::submitter::Submitter;
 use lote_api::errors::Code;
 use lote_api::file_storage::job_files::{JobFiles, StoredResults, count_files};
 use lote_api::routes::{self, RouteRequest};
@@ -47,8 +48,14 @@ async fn fetch_from(
     }
 }
 
-/// Prints the account of a job that has ended. Returns whether results are outdated or missing.
-pub async fn report(client: &Client, job: &str, has_failures: bool) -> bool {
+/// Prints the account of a job that has ended. Returns whether results are outdated or missing, or
+/// were made without a file of the user.
+pub async fn report(
+    client: &Client,
+    job: &str,
+    stored: &dyn Submitter,
+    has_failures: bool,
+) -> bool {
     let files = match fetch_with_stages(client, job).await {
         Ok(files) => files,
         Err(error) => {
@@ -59,7 +66,9 @@ pub async fn report(client: &Client, job: &str, has_failures: bool) -> bool {
 
     let is_incomplete = files.results.is_some_and(|own| report_results(&own, job, has_failures));
     print_remarks(&files.warnings, &files.notes);
-    is_incomplete
+
+    let has_wrong_files = files.is_stored_job && stored.report_wrong_files(client, job).await;
+    is_incomplete || has_wrong_files
 }
 
 pub fn print_remarks(warnings: &[String], notes: &[String]) {

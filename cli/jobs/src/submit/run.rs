@@ -76,8 +76,8 @@ pub async fn main(
     let exit_code = task_exit_code(&task);
     let has_failed = !exit_code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS);
     explain_end(&job, id, &task);
-    let lacks_results =
-        !job.store.is_empty() && follow::stored_files::report(&client, id, has_failed).await;
+    let lacks_results = !job.store.is_empty()
+        && follow::stored_files::report(&client, id, submitter, has_failed).await;
     follow::usage_summary::print(&client, id).await;
     follow::full_disk::explain(&client, id, &task).await;
 

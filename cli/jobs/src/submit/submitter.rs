@@ -32,6 +32,9 @@ pub trait Submitter {
 
     /// Returns once the cluster has the job with all of its tasks.
     async fn create(&self, client: &Client, job: &mut LocalJob) -> anyhow::Result<CreatedJob>;
+
+    /// For a job that has ended, reports and returns whether its tasks lacked files of the user.
+    async fn report_wrong_files(&self, client: &Client, job: &str) -> bool;
 }
 
 pub struct CreatedJob {
@@ -39,8 +42,6 @@ pub struct CreatedJob {
     /// The number of submitted tasks.
     pub count: u64,
     pub resume: Option<StoredResume>,
-    /// What a command that waits for the job does when it has ended.
-    pub final_check: Option<LocalBoxFuture<'static, anyhow::Result<()>>>,
 }
 
 /// Submits every job that is not a stored job.
@@ -54,6 +55,10 @@ impl Submitter for PlainJobs {
 
     async fn create(&self, client: &Client, job: &mut LocalJob) -> anyhow::Result<CreatedJob> {
         create(client, job).await
+    }
+
+    async fn report_wrong_files(&self, _: &Client, _: &str) -> bool {
+        false
     }
 }
 
@@ -78,7 +83,7 @@ async fn create(client: &Client, job: &LocalJob) -> anyhow::Result<CreatedJob> {
             );
         }
         if task_set.tasks.count() == 0 {
-            return Ok(CreatedJob { id: id.to_owned(), count: 0, resume: None, final_check: None });
+            return Ok(CreatedJob { id: id.to_owned(), count: 0, resume: None });
         }
     }
 
@@ -234,6 +239,6 @@ impl SentRun {
             );
         }
 
-        CreatedJob { id, count, resume: None, final_check: None }
+        CreatedJob { id, count, resume: None }
     }
 }

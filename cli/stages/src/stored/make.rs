@@ -136,7 +136,6 @@ impl Stage<'_> {
                  set aside, and the failed tasks run again"
             );
             stored = StoredSubmission::for_known_tasks(client, &job).await?;
-            stored.input_folders = self.mirror.input_folders();
         }
     }
 

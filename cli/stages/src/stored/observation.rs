@@ -2,7 +2,9 @@
 //! ([`lote_reads`]). That happens before the job is planned, and again when it has ended.
 
 pub(super) mod earlier_stages;
+pub(super) mod ended_job;
 mod explain;
+mod input_containers;
 mod stage_lists;
 
 use super::origin::current_origin;
@@ -11,6 +13,8 @@ use crate::folder;
 use anyhow::Context;
 pub(super) use explain::CheckedStage;
 use lote_api::job_control::submission::Submission;
+use lote_api::job_control::submission::warnings::find_variables;
+use lote_api::stored_jobs::local_facts::StageOrigin;
 use lote_api::stored_jobs::read_lists::SavedCheck;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_client::Client;
@@ -20,14 +24,16 @@ use lote_jobs::submit::LocalJob;
 use lote_jobs::submit::checks::file_warnings::is_from_submitter;
 use lote_jobs::submit::options::place_options::PlaceArguments;
 use lote_jobs::submit::own_code::{OwnCode, may_be_code};
-use lote_reads::comparison::{Change, LocalFiles, StageCommand, Surroundings};
+use lote_reads::comparison::{Change, InputSource, LocalFiles, StageCommand, Surroundings};
 use lote_reads::project::ProjectFiles;
 use lote_reads::variables;
 use lote_reads::words::{self, Edges};
 use lote_shared::machine_id;
+use lote_sweeps::name_patterns;
 use lote_types::model::files::result_stamp::Digest;
 use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::{InputPath, is_folder};
+use serde::{Deserialize, Serialize};
 use stage_lists::FetchedLists;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -36,17 +42,22 @@ const TEMPORARY_FOLDERS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 const CODE_INPUTS_MAX: usize = 100;
 const CODE_INPUT_BYTES_MAX: u64 = 1 << 20;
 
-/// Compares the lists of the stage that a command submits.
+/// Compares the lists of the stage that a command submits. It is a part of stored records.
+#[derive(Serialize, Deserialize)]
 pub(super) struct StageObserver {
     stage: StageId,
+    origin: StageOrigin,
     surroundings: Surroundings,
     command: StageCommand,
-    /// The values of the tasks' variables.
-    environment: BTreeMap<String, String>,
-    /// The inputs that all tasks get. It is emptied once their code has been fetched.
+    /// The values of the tasks' variables, until the first check has made their digests.
+    #[serde(skip)]
+    environment: Option<BTreeMap<String, String>>,
+    /// The inputs that all tasks get.
     common_inputs: Vec<String>,
-    /// The files of `--each`, until their code has been fetched.
+    /// The files of `--each`.
     each: Option<String>,
+    #[serde(skip)]
+    has_fetched_code: bool,
     /// Whether the first check finds all lists outdated.
     is_forced: bool,
 }
@@ -93,16 +104,19 @@ impl StageObserver {
 
         let roots = project.trees.iter().map(|(root, _)| root.clone()).collect();
         let folder = std::env::current_dir().context("could not find the current folder")?;
+        let files = code.files.iter().map(|file| folder.join(file)).collect();
         let is_common = |input: &&String| placeholders(input).next().is_none();
         Ok(Some(StageObserver {
             stage: StageId {
                 job: submission.id.to_ascii_lowercase(),
                 folder: stored.results.clone(),
             },
+            origin: current_origin()?,
             surroundings: describe_surroundings(folder, roots, job.observe.ignored_paths()),
             command: StageCommand {
-                texts: code.texts.into_iter().map(String::into_bytes).collect(),
-                files: code.files,
+                name_patterns: find_name_patterns(&code.texts, &environment),
+                texts: code.texts,
+                files,
                 project,
                 look_alikes: code.look_alikes,
                 ignored_variables,
@@ -111,18 +125,19 @@ impl StageObserver {
                 sent: observation.sent,
                 ..StageCommand::default()
             },
-            environment,
+            environment: Some(environment),
             common_inputs: stored.inputs.iter().filter(is_common).cloned().collect(),
             each: stored.each.clone(),
+            has_fetched_code: false,
             is_forced: job.stage.as_ref().is_some_and(|stage| stage.is_forced),
         }))
     }
 
-    /// The paths are relative to the current folder.
-    pub fn add_local_inputs(&mut self, files: &BTreeSet<String>, folders: &BTreeSet<PathBuf>) {
+    /// `local_files` are relative to the current folder.
+    pub fn add_inputs(&mut self, sources: Vec<InputSource>, local_files: &BTreeSet<String>) {
         let current = &self.surroundings.folder;
-        self.command.local_inputs.extend(files.iter().map(|file| current.join(file)));
-        self.command.input_folders.extend(folders.iter().map(|folder| current.join(folder)));
+        self.command.local_inputs.extend(local_files.iter().map(|file| current.join(file)));
+        self.command.input_sources = sources;
     }
 
     /// Why the job must not be submitted, as far as its line and its sent files show. `home` is set
@@ -135,7 +150,8 @@ impl StageObserver {
         }
 
         let mut disk = DiskFiles::without_cache();
-        let mut code = texts.iter().cloned().chain(files.iter().filter_map(|path| disk.text(path)));
+        let texts = texts.iter().map(|text| text.as_bytes().to_vec());
+        let mut code = texts.chain(files.iter().filter_map(|path| disk.text(path)));
         code.find_map(|text| {
             // The C library's names are in every compiled program.
             if text.contains(&0) {
@@ -165,9 +181,15 @@ impl StageObserver {
         let digest_of = |(name, value): (&String, &String)| -> (String, Digest) {
             (name.clone(), variables::digest(salt, name, value))
         };
-        self.command.variables = self.environment.iter().map(digest_of).collect();
+        if let Some(environment) = self.environment.take() {
+            self.command.variables = environment.iter().map(digest_of).collect();
+        }
         self.surroundings.stage.clone_from(&self.stage.job);
         self.surroundings.site = fetched.lists.site;
+        for source in &mut self.command.input_sources {
+            let each = self.each.as_deref();
+            input_containers::list(client, &self.stage, each, &fetched, source).await?;
+        }
 
         let mut comparison = fetched.compare(&self.surroundings, Some(&self.command));
         if comparison.has_searched_code && self.fetch_input_code(client).await? {
@@ -186,7 +208,7 @@ impl StageObserver {
             comparison.changes.keys().filter(|list| fetched.lists.used.contains_key(list));
         let verdict = SavedCheck {
             outdated: outdated.copied().collect(),
-            origin: Some(current_origin()?),
+            origin: Some(self.origin.clone()),
             roots: self.surroundings.roots.iter().map(as_text).collect(),
             ignored: self.surroundings.ignored.iter().map(as_text).collect(),
         };
@@ -194,14 +216,16 @@ impl StageObserver {
         Ok(CheckedStage::new(fetched, comparison, verdict, has_project))
     }
 
-    /// Adds the scripts among the inputs to the command. Returns whether there were any.
+    /// Adds the scripts among the inputs to the command. Returns whether it has added any.
     async fn fetch_input_code(&mut self, client: &Client) -> anyhow::Result<bool> {
+        if std::mem::replace(&mut self.has_fetched_code, true) {
+            return Ok(false);
+        }
+
         let mut fetched_count = 0;
-        let common_inputs = std::mem::take(&mut self.common_inputs);
-        let each = self.each.take();
-        for input in common_inputs.iter().chain(&each) {
+        for input in self.common_inputs.iter().chain(&self.each) {
             let InputPath { container, name, .. } = InputPath::parse(input);
-            let is_each = each.as_ref() == Some(input);
+            let is_each = self.each.as_ref() == Some(input);
             // The selection of `--each` is a prefix, or has wildcards.
             let name =
                 if is_each { name.split(['*', '?', '[']).next().unwrap_or(name) } else { name };
@@ -230,6 +254,20 @@ impl StageObserver {
         }
         Ok(fetched_count > 0)
     }
+}
+
+/// A pattern may also come from one of the tasks' variables.
+fn find_name_patterns(
+    texts: &[String],
+    environment: &BTreeMap<String, String>,
+) -> BTreeSet<String> {
+    let mut patterns = BTreeSet::new();
+    // A list may have a line for each task, and parsing takes time.
+    for text in texts.iter().filter(|text| text.contains(['*', '?', '[', '$'])) {
+        let values = find_variables(text).into_iter().filter_map(|name| environment.get(name));
+        patterns.extend(name_patterns::find(text, &Vec::from_iter(values.cloned())));
+    }
+    patterns
 }
 
 /// A sweep's own files are data if they have no ending, or that of JSON.

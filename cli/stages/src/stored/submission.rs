@@ -1,7 +1,7 @@
 //! Submits a stored job: a job with `lote:` paths or local inputs. This module
 //! gathers the job and shows its plan, and [`lote_api::stored_jobs::submitting`] has the steps.
 
-use super::observation::{CheckedStage, StageObserver, earlier_stages};
+use super::observation::{CheckedStage, StageObserver, earlier_stages, ended_job};
 use super::remote_cluster::RemoteCluster;
 use super::sources::StageSources;
 use super::{delivered_inputs, moves};
@@ -10,7 +10,6 @@ use lote_api::job_control::retry::{CopiedFiles, DependentFiles};
 use lote_api::job_control::submission::{NextRun, Submission};
 use lote_api::stored_jobs::local_facts::LocalFacts;
 use lote_api::stored_jobs::plan::{PlanRequest, SubmissionPlan};
-use lote_api::stored_jobs::problems::Problem;
 use lote_api::stored_jobs::pruning::PruneRequest;
 use lote_api::stored_jobs::recipe::StageId;
 use lote_api::stored_jobs::resume::{ResumePlan, RunReason};
@@ -34,11 +33,11 @@ use lote_jobs::submit::prepare::PreparedJob;
 use lote_jobs::submit::resume::fetch_next_run;
 use lote_jobs::submit::submitter::{CreatedJob, SentRun};
 use lote_jobs::submit::{LocalJob, TasksToSubmit};
+use lote_reads::comparison::InputSource;
 use lote_shared::file_selection::FileSelection;
 use lote_terminal::note;
 use lote_terminal::output::one_line;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::collections::BTreeMap;
 
 /// The plan of a stored job, with what its submission needs from this machine.
 pub(super) struct LocalPlan {
@@ -122,6 +121,9 @@ impl PendingJob {
         if observer.is_some() {
             sources.remember(client, &stage);
         }
+        if observer.is_some() || job.resumes {
+            ended_job::remember(client, &run.job, observer.as_ref()).await;
+        }
         if let Some(checked) = checked
             && let Err(error) = checked.save(client).await
         {
@@ -161,8 +163,6 @@ pub(super) struct StoredSubmission {
     /// In a dry run whose local inputs the cluster has not seen yet, why each task would run
     /// because of them. Otherwise it is empty.
     pub unsent_changes: Vec<Option<RunReason>>,
-    /// The subfolders from which tasks get single local inputs.
-    pub input_folders: BTreeSet<PathBuf>,
 }
 
 impl StoredSubmission {
@@ -215,10 +215,13 @@ impl StoredSubmission {
         task_set: TasksToSubmit,
         destination: &SubmitDestination,
     ) -> anyhow::Result<LocalPlan> {
+        let input_sources =
+            InputSource::group(task_set.inputs_by_task().iter().flatten(), job.inputs.mirror());
         let PreparedJob { submission, origin, mut local_files, .. } =
             PreparedJob::build(client, job, task_set, destination).await?;
         let observed =
-            self.check_reads(client, job, destination, &submission, &mut local_files).await?;
+            check_reads(client, job, destination, &submission, input_sources, &mut local_files)
+                .await?;
         let checked = observed.as_ref().map(|(_, checked)| checked);
 
         let id = submission.id.clone();
@@ -347,66 +350,35 @@ impl StoredSubmission {
             note!("{}", one_line(&changes));
         }
     }
-
-    /// For an observed job, compares what its earlier tasks have read.
-    async fn check_reads(
-        &self,
-        client: &Client,
-        job: &LocalJob,
-        destination: &SubmitDestination,
-        submission: &Submission,
-        local_files: &mut LocalFiles,
-    ) -> anyhow::Result<Option<(StageObserver, CheckedStage)>> {
-        let Some(observed) = job.observed else { return Ok(None) };
-        let code = std::mem::take(&mut local_files.code);
-        let project =
-            local_files.project.take().map(ComparedFiles::into_project).unwrap_or_default();
-        let observer = StageObserver::new(job, &destination.place, submission, code, project)?;
-        let Some(mut observer) = observer else { return Ok(None) };
-        observer.add_local_inputs(&job.inputs.local_files, &self.input_folders);
-
-        let has_new_home = observed.was_unobserved && submission.process.implied_variables.home;
-        match observer.find_refusal(has_new_home) {
-            Some(reason) if job.settings.dry_run => {
-                note!("warning: the job would be refused now, because {reason}");
-            }
-            Some(reason) => bail!(PlanRefusal::Problem(reason)),
-            None => {}
-        }
-
-        let checked = observer.check(client).await?;
-        Ok(Some((observer, checked)))
-    }
 }
 
-/// Fails if a task of the job lacked one of the user's files, or mistook one for an input. Unlike
-/// `lote make`, it only warns if results became outdated while the job was running.
-pub(super) async fn check_ended_job(
-    client: Client,
-    job: String,
-    mut observer: StageObserver,
-) -> anyhow::Result<()> {
-    let check = async {
-        let checked = observer.check(&client).await?;
-        checked.save(&client).await.map(|()| checked)
-    };
-    let checked = match check.await {
-        Ok(checked) => checked,
-        Err(error) => {
-            note!("warning: {}", format_error(&error));
-            return Ok(());
-        }
-    };
-    checked.print_unobserved();
-    checked.print_wrong_files_of_failed_tasks();
+/// For an observed job, compares what its earlier tasks have read.
+async fn check_reads(
+    client: &Client,
+    job: &LocalJob,
+    destination: &SubmitDestination,
+    submission: &Submission,
+    input_sources: Vec<InputSource>,
+    local_files: &mut LocalFiles,
+) -> anyhow::Result<Option<(StageObserver, CheckedStage)>> {
+    let Some(observed) = job.observed else { return Ok(None) };
+    let code = std::mem::take(&mut local_files.code);
+    let project = local_files.project.take().map(ComparedFiles::into_project).unwrap_or_default();
+    let observer = StageObserver::new(job, &destination.place, submission, code, project)?;
+    let Some(mut observer) = observer else { return Ok(None) };
+    observer.add_inputs(input_sources, &job.inputs.local_files);
 
-    if let Some(Problem { message, remedy, .. }) = checked.find_wrong_files(&job) {
-        bail!("{}; {remedy}", one_line(&message));
+    let has_new_home = observed.was_unobserved && submission.process.implied_variables.home;
+    match observer.find_refusal(has_new_home) {
+        Some(reason) if job.settings.dry_run => {
+            note!("warning: the job would be refused now, because {reason}");
+        }
+        Some(reason) => bail!(PlanRefusal::Problem(reason)),
+        None => {}
     }
-    if let Some(Problem { message, remedy, .. }) = checked.find_problem(&job) {
-        note!("warning: {}; {remedy}", one_line(&message));
-    }
-    Ok(())
+
+    let checked = observer.check(client).await?;
+    Ok(Some((observer, checked)))
 }
 
 /// Refuses to build on outdated results of an earlier stage, and returns the warning about orphaned

@@ -23,8 +23,6 @@ use lote_jobs::submit::{LocalJob, TasksToSubmit, generate_id};
 use lote_terminal::note;
 use lote_types::model::JobState;
 use lote_types::spec::stored_job::StoredFolder;
-use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -73,7 +71,6 @@ impl StoredTasks {
             mirror.update = Some(update);
         }
 
-        stored.input_folders = mirror.input_folders();
         Ok(StoredTasks { stored, task_set, mirror })
     }
 }
@@ -147,11 +144,6 @@ impl Mirror {
             removal_line(&[results.to_string()]),
             self.job
         )
-    }
-
-    /// See [`MirrorUpdate::parent_folders`].
-    pub fn input_folders(&self) -> BTreeSet<PathBuf> {
-        self.update.as_ref().map(|update| update.parent_folders.clone()).unwrap_or_default()
     }
 
     fn pending_update(&self) -> Option<&MirrorUpdate> {

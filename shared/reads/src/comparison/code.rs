@@ -248,7 +248,7 @@ fn search_command(
     let inputs = if question.is_about_variable() { &command.local_inputs[..] } else { &[] };
     let mut local_files = command.files.iter().chain(inputs);
 
-    (command.texts.iter().find_map(|text| find(Some(text), None)))
+    (command.texts.iter().find_map(|text| find(Some(text.as_bytes()), None)))
         .or_else(|| command.input_code.iter().find_map(|(path, text)| find(Some(text), Some(path))))
         .or_else(|| local_files.find_map(|path| find(files.text(path).as_deref(), Some(path))))
 }

@@ -11,11 +11,12 @@ use super::{Change, LocalFiles, StageCommand};
 use crate::list::{Fact, ListPart, Listing};
 use lote_shared::snapshots::index::as_path;
 use lote_types::model::files::result_stamp::{Digest, ListId};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// What a file of the project has in common with the files of an input folder.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Resemblance {
     /// It is in the subfolder that the input fills.
     Folder,

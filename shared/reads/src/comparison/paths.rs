@@ -1,10 +1,12 @@
 //! Compares the entries of a list with today's files.
 
 use super::code::Question;
+use super::neighbours::KnownNeighbours;
 use super::unsent_files::UnsentFiles;
 use super::{Change, Found, LocalFiles, Origin, PartFindings, StageCommand, Surroundings};
 use crate::list::{Entry, Fact, FileStamp, ListPart, Listing, Place, ending};
 use crate::project::ProjectFiles;
+use lote_shared::file_pattern::matches_path;
 use lote_shared::snapshots::index::as_path;
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -19,6 +21,7 @@ pub(super) struct PathComparison<'a> {
     /// The paths outside their folders that belong to the tasks of the stage.
     pub written: BTreeSet<&'a [u8]>,
     pub unsent: UnsentFiles,
+    pub neighbours: KnownNeighbours,
 }
 
 /// Where an entry is on this machine.
@@ -33,6 +36,11 @@ impl PathComparison<'_> {
     /// What is sent today; `None` if that is unknown.
     pub fn project(&self) -> Option<&ProjectFiles> {
         self.command.map(|command| &command.project)
+    }
+
+    /// Whether today's project has this path.
+    pub fn is_in_project(&self, path: &Path) -> bool {
+        self.project().is_some_and(|project| project.fact(path).is_some())
     }
 
     /// Looks at all entries even after a change, so that the contents of the others are remembered.
@@ -50,7 +58,12 @@ impl PathComparison<'_> {
                 {
                     None
                 }
-                Location::At(path) => self.judge_entry(entry, path, origin, files, &mut findings),
+                Location::At(path) => {
+                    if !part.is_of_version_19 {
+                        self.find_lacked_inputs(entry, origin, files, &mut findings);
+                    }
+                    self.judge_entry(entry, path, origin, files, &mut findings)
+                }
                 Location::Unreachable(_) if entry.fact.is_absence() => None,
                 Location::Unreachable(path) => Some(Change::Changed(path)),
                 Location::Elsewhere => None,
@@ -140,12 +153,13 @@ impl PathComparison<'_> {
             }
             (Fact::Missing, _) => return Some(Change::Appeared(path)),
 
+            // The task's own file never reaches the project, so one that is sent is the user's.
+            (Fact::Created, _) => {
+                return self.is_in_project(&path).then_some(Change::Appeared(path));
+            }
             (Fact::Denied, _) => return self.judge_denial(path, files),
             _ if !entry.is_sent() && is_database_index(&path, files) => true,
-            (Fact::InputListing(names), _) => {
-                self.find_unlisted_files(names, &path, files, findings);
-                true
-            }
+            (Fact::InputListing(_), _) => true,
             (Fact::ScratchListing(listing), found) => {
                 if found == Found::Folder {
                     self.find_unsent_files(listing, &path, files, findings);
@@ -191,13 +205,20 @@ impl PathComparison<'_> {
     fn has_changing_names(&self, entry: &Entry, path: &Path) -> bool {
         let depth_max = match entry.fact {
             _ if entry.is_sent() => return false,
-            Fact::Listing(_) => 0,
+            Fact::Listing(_) => return self.surroundings.is_in_cache(path),
             Fact::Missing => 1,
             Fact::Folder => usize::MAX,
             _ => return false,
         };
         self.surroundings.is_in_cache(path)
             || self.surroundings.temporary_depth(path).is_some_and(|depth| depth <= depth_max)
+    }
+
+    /// `*` does not count, because it also matches the temporary files of other programs.
+    fn matches_pattern_of_line(&self, name: &[u8]) -> bool {
+        let name = String::from_utf8_lossy(name);
+        let mut patterns = self.command.iter().flat_map(|command| &command.name_patterns);
+        patterns.any(|pattern| pattern != "*" && matches_path(pattern, &name))
     }
 
     /// The results of other stages are files like any others.
@@ -209,7 +230,7 @@ impl PathComparison<'_> {
 
     /// Judges a file of the user's folder or project that the task has looked for in vain.
     fn judge_new_file(&self, path: PathBuf, files: &mut dyn LocalFiles) -> Option<Change> {
-        if self.project().is_some_and(|project| project.fact(&path).is_some()) {
+        if self.is_in_project(&path) {
             return Some(Change::Appeared(path));
         }
 
@@ -222,7 +243,7 @@ impl PathComparison<'_> {
         if is_setting || parts.any(|part| self.is_by_product(part, files)) {
             return None;
         }
-        Some(if self.command.is_some() { Change::Lacked(path) } else { Change::Appeared(path) })
+        Some(Change::Lacked(path))
     }
 
     fn judge_denial(&self, path: PathBuf, files: &mut dyn LocalFiles) -> Option<Change> {
@@ -246,8 +267,13 @@ impl PathComparison<'_> {
             _ => Vec::new(),
         };
         let today: BTreeSet<&Vec<u8>> = today.iter().collect();
+        let is_temporary = !entry.is_sent() && self.surroundings.temporary_depth(folder) == Some(0);
 
         for name in earlier.symmetric_difference(&today).filter(|name| !name.contains(&b'/')) {
+            if is_temporary && !self.matches_pattern_of_line(name) {
+                continue;
+            }
+
             let path = folder.join(as_path(name));
             let is_new = today.contains(name);
             // Only the stage's own command knows which new files its project leaves out.

@@ -111,6 +111,15 @@ impl Stage {
         }
     }
 
+    /// The container `m` stands for the user's folder. Every other one has the files `stored`.
+    fn set_inputs(&mut self, inputs: &str, stored: &str) {
+        let inputs = Vec::from_iter(inputs.split(' ').map(str::to_owned));
+        self.command.input_sources = InputSource::group(inputs.iter(), "m");
+        for source in &mut self.command.input_sources {
+            source.stored_files = stored.split_whitespace().map(str::to_owned).collect();
+        }
+    }
+
     fn change(&mut self) -> Option<Change> {
         let parts = [(LIST.common, self.common.clone()), (LIST.own, self.own.clone())].into();
         let command = Some(&self.command);
@@ -434,20 +443,101 @@ fn a_look_alike_that_a_search_has_opened_is_mixed_without_a_pattern() {
 #[test]
 fn a_listing_of_a_folder_of_local_inputs_lacks_its_other_files() {
     let files = [("/p/fq/a1", ""), ("/p/fq/a2", ""), ("/p/fq/.keep", ""), ("/p/fq/a1~", "")];
-    for (seen, input_folder, ignored, is_lacked) in [
-        ("a1", "/p/fq", "/other", true),
-        ("a1 a2", "/p/fq", "/other", false),
-        ("a1", "/p/other", "/other", false),
-        ("a1", "/p/fq", "/p/fq", false),
-        ("a1", "/p/fq", "/p/fq/a2", false),
+    for (seen, inputs, ignored, is_lacked) in [
+        ("a1", "m/fq/a1", "/other", true),
+        ("a1", "m/fq/a1 m/fq/a2", "/other", true),
+        ("a1 a2", "m/fq/a1", "/other", false),
+        ("a1", "m/other/a1", "/other", false),
+        ("a1", "m/fq/a1", "/p/fq", false),
+        ("a1", "m/fq/a1", "/p/fq/a2", false),
     ] {
         let mut stage = Stage::new(&files, &[("fq", Fact::InputListing(names(seen, false).names))]);
-        stage.command.input_folders.insert(input_folder.into());
+        stage.set_inputs(inputs, "");
         stage.surroundings.ignored.push(ignored.into());
 
         let expected = is_lacked.then(|| Change::Unlisted("/p/fq/a2".into()));
-        assert_eq!(stage.change(), expected, "{seen} {input_folder} {ignored}");
+        assert_eq!(stage.change(), expected, "{seen} {inputs} {ignored}");
     }
+}
+
+#[test]
+fn a_listing_of_the_top_folder_lacks_what_no_task_gets_if_the_code_has_a_pattern() {
+    let files = [("/p/a1.fq", ""), ("/p/a2.fq", "")];
+    let stored = "a1.fq a2.fq a.idx";
+    for (line, inputs, expected) in [
+        ("cat $s*.fq", "m/a1.fq", Some(Change::Lacked("/p/a2.fq".into()))),
+        ("cat $s*.fq", "m/a1.fq m/a2.fq", None),
+        ("cat $s*.fq", "m/a1.fq c/a1.fq c/a2.fq", None),
+        ("ls; cat a1.fq", "m/a1.fq", None),
+        ("cat $s*.fq", "c/a1.fq", Some(Change::Unlisted("lote:c/a2.fq".into()))),
+        ("cat $s*.fq", "c/a1.fq c/a2.fq", None),
+        ("cat $s*.fq", "c/", None),
+        ("cat *.idx", "c/a1.fq", Some(Change::Unlisted("lote:c/a.idx".into()))),
+        ("cat i/*.idx", "c/a1.fq i=lote:c/a.idx", None),
+    ] {
+        let mut stage = Stage::new(&files, &[("", Fact::ScratchListing(names(".fq", false)))]);
+        stage.set_inputs(inputs, stored);
+        stage.command.texts.push(line.into());
+        assert_eq!(stage.change(), expected, "{line} {inputs}");
+
+        stage.own.is_of_version_19 = true;
+        assert_eq!(stage.change(), None, "{line} {inputs}");
+    }
+}
+
+#[test]
+fn a_task_lacks_the_stored_files_that_it_has_searched_for() {
+    let stored = "fq/.git/HEAD fq/a1.fq fq/a2.fq fq/a.log fq/b/1.fq fq/c/1.fq";
+    let listing = |seen| Fact::InputListing(names(seen, false).names);
+    for (inputs, path, fact, lacked) in [
+        ("c/fq/a1.fq", "fq", listing("a1.fq"), Some("lote:c/fq/a2.fq")),
+        ("in=lote:c/fq/a1.fq", "in/fq", listing("a1.fq"), Some("lote:c/fq/a2.fq")),
+        ("c/fq/a1.fq c/fq/a2.fq", "fq", listing("a1.fq"), None),
+        ("c/fq/b/", "fq", listing("b"), None),
+        ("c/fq/a1.fq c/fq/a2.fq", "fq/a2.fq", Fact::Missing, Some("lote:c/fq/a2.fq")),
+        ("c/fq/b/", "fq/c", Fact::Missing, Some("lote:c/fq/c")),
+        ("c/fq/a1.fq", "fq/a", Fact::Missing, None),
+        ("c/fq/a1.fq", "fq/.git", Fact::Missing, None),
+        ("in=lote:c/fq/a1.fq", "fq/a2.fq", Fact::Missing, None),
+    ] {
+        let mut stage = Stage::new(&[], &[(path, fact)]);
+        stage.set_inputs(inputs, stored);
+        let change = stage.change();
+        let found = change.as_ref().and_then(Change::wrong_file);
+        assert_eq!(found, lacked.map(Path::new), "{inputs} {path}");
+
+        stage.surroundings.ignored.push("lote:c/fq/".into());
+        assert_eq!(stage.change(), None, "{inputs} {path}");
+    }
+}
+
+#[test]
+fn a_path_that_the_task_has_made_counts_once_the_project_has_it() {
+    let mut stage = Stage::new(&[("/p/conf", "")], &[("conf", Fact::Created)]);
+    assert_eq!(stage.change(), None);
+
+    let content = Some(EntryContent::Folder);
+    let entries = vec![TreeEntry { path: "conf".into(), content, ..TreeEntry::default() }];
+    stage.command.project.trees.push(("/p".into(), TreeIndex { entries, ..TreeIndex::default() }));
+    assert_eq!(stage.change(), Some(Change::Appeared("/p/conf".into())));
+}
+
+#[test]
+fn a_new_name_in_a_temporary_folder_counts_if_it_matches_a_pattern_of_the_line() {
+    for (pattern, counts) in [("x*.csv", true), ("*.tsv", false), ("*", false)] {
+        let facts = [("/tmp", Fact::Listing(names("", false)))];
+        let mut stage = Stage::new(&[("/tmp/x2.csv", "")], &facts);
+        stage.command.name_patterns.insert(pattern.to_owned());
+        assert_eq!(stage.change().is_some(), counts, "{pattern}");
+    }
+}
+
+#[test]
+fn an_earlier_stage_has_lacked_the_file_that_it_looked_for() {
+    let mut stage = Stage::new(&[("/p/extra", "")], &[("extra", Fact::Missing)]);
+    let parts = [(LIST.common, stage.common), (LIST.own, stage.own)].into();
+    let found = compare(&[LIST], &parts, &stage.surroundings, None, &mut stage.machine);
+    assert_eq!(found.changes[&LIST], Change::Lacked("/p/extra".into()));
 }
 
 #[test]

@@ -1,12 +1,11 @@
 //! Finds the user's files that a listing of the task's folder may have been meant to find.
 //!
-//! In a subfolder that has local inputs, every file that the task has not seen counts. Elsewhere, a
-//! file is suspect only if the task has seen none with the same ending, because it has probably
-//! found its inputs otherwise. It counts if the user's own code has a pattern for it.
+//! A file is suspect if the task has seen none with the same ending, and it counts if the user's
+//! own code has a pattern for it. [`super::neighbours`] has the rules for the folders of inputs.
 
 use super::code::{Question, Suspects};
 use super::paths::{PathComparison, is_by_product_name, module_name};
-use super::{Change, Found, LocalFiles, PartFindings, WRONG_FILES_MAX};
+use super::{Change, Found, LocalFiles, PartFindings};
 use crate::list::{Fact, ListPart, Listing, Place, ending};
 use lote_shared::snapshots::index::as_path;
 use std::cell::{OnceCell, RefCell};
@@ -22,48 +21,10 @@ pub(super) struct UnsentFiles {
     /// A file of each ending in the subfolders.
     below: OnceCell<BTreeMap<Vec<u8>, PathBuf>>,
     by_listing: RefCell<BTreeMap<(PathBuf, Listing), Suspects>>,
-    /// The names in each folder of inputs that a task should have seen.
-    expected_names: RefCell<BTreeMap<PathBuf, Vec<Vec<u8>>>>,
 }
 
 impl PathComparison<'_> {
-    /// Judges a [`Fact::InputListing`].
-    pub fn find_unlisted_files(
-        &self,
-        seen: &[Vec<u8>],
-        folder: &Path,
-        files: &mut dyn LocalFiles,
-        findings: &mut PartFindings,
-    ) {
-        if !self.command.is_some_and(|command| command.input_folders.contains(folder)) {
-            return;
-        }
-
-        let mut by_folder = self.unsent.expected_names.borrow_mut();
-        let expected = by_folder
-            .entry(folder.to_owned())
-            .or_insert_with(|| self.expected_names(folder, files));
-        let seen: BTreeSet<&Vec<u8>> = seen.iter().collect();
-
-        let unseen = expected.iter().filter(|name| !seen.contains(name)).take(WRONG_FILES_MAX);
-        findings.changes.add(unseen.map(|name| Change::Unlisted(folder.join(as_path(name)))));
-    }
-
-    /// Leaves out the files of the project, which the task has seen, and what `--each` skips.
-    fn expected_names(&self, folder: &Path, files: &mut dyn LocalFiles) -> Vec<Vec<u8>> {
-        let mut names = files.list(folder).unwrap_or_default();
-        names.retain(|name| {
-            let path = folder.join(as_path(name));
-            let is_in_project = self.project().is_some_and(|it| it.fact(&path).is_some());
-            if is_in_project || !self.is_visible(name, &path) {
-                return false;
-            }
-            files.look(&path) != Found::Folder || files.delivering_stage(&path).is_none()
-        });
-        names
-    }
-
-    fn is_visible(&self, name: &[u8], path: &Path) -> bool {
+    pub fn is_visible(&self, name: &[u8], path: &Path) -> bool {
         !name.starts_with(b".") && !is_by_product_name(name) && self.may_count(path)
     }
 
@@ -88,31 +49,10 @@ impl PathComparison<'_> {
         files: &mut dyn LocalFiles,
     ) -> Suspects {
         let mut suspects = Suspects::default();
-        let has_seen = |name: &[u8]| listing.names.iter().any(|seen| seen == name);
         for name in files.list(folder).unwrap_or_default() {
-            let ending = ending(&name).unwrap_or_default();
-            let is_suspect = if listing.is_import {
-                ending == b".py" && !has_seen(&name)
-            } else {
-                !has_seen(ending)
-            };
             let path = folder.join(as_path(&name));
-            if !is_suspect || !self.may_count(&path) || is_by_product_name(&name) {
-                continue;
-            }
-
-            let mut suspect = |question, word: &str| {
-                suspects.add(question, word, Change::Lacked(path.clone()));
-            };
-            if listing.is_import {
-                suspect(Question::OwnImport, &module_name(&name));
-                continue;
-            }
-            if !ending.is_empty() {
-                suspect(Question::Ending, &String::from_utf8_lossy(ending));
-            }
-            for pattern in prefix_patterns(&String::from_utf8_lossy(&name)) {
-                suspect(Question::Argument, &pattern);
+            if is_unseen(listing, &name) && self.may_count(&path) && !is_by_product_name(&name) {
+                suspect_file(listing, &name, &Change::Lacked(path), &mut suspects);
             }
         }
         suspects
@@ -215,6 +155,32 @@ impl PathComparison<'_> {
             }
         }
         found
+    }
+}
+
+/// Whether a [`Fact::ScratchListing`] shows that the task has seen no file like this one.
+pub(super) fn is_unseen(listing: &Listing, name: &[u8]) -> bool {
+    let has_seen = |name: &[u8]| listing.names.iter().any(|seen| seen == name);
+    let ending = ending(name).unwrap_or_default();
+    if listing.is_import { ending == b".py" && !has_seen(name) } else { !has_seen(ending) }
+}
+
+/// Adds the words by which code would ask such a listing for this file.
+pub(super) fn suspect_file(
+    listing: &Listing,
+    name: &[u8],
+    change: &Change,
+    suspects: &mut Suspects,
+) {
+    if listing.is_import {
+        return suspects.add(Question::OwnImport, &module_name(name), change.clone());
+    }
+
+    if let Some(ending) = ending(name) {
+        suspects.add(Question::Ending, &String::from_utf8_lossy(ending), change.clone());
+    }
+    for pattern in prefix_patterns(&String::from_utf8_lossy(name)) {
+        suspects.add(Question::Argument, &pattern, change.clone());
     }
 }
 

@@ -136,9 +136,10 @@ impl AttemptPlan {
             machine: self.host.read_lists.machine.clone(),
             ..ListPart::default()
         };
-        let mut command_line = "";
+        let mut result_patterns = Vec::new();
         if let AttemptSubject::Task(work) = &self.subject {
-            command_line = &work.launch.spec.command_line;
+            let results = work.launch.spec.output_files.iter();
+            result_patterns.extend(results.map(|result| result.pattern.as_str()));
             let functions = self.process().into_iter().flat_map(|process| &process.functions);
             for setting in work.job.environment.iter().chain(functions) {
                 let digest = variables::digest(target.salt, &setting.name, &setting.value);
@@ -151,7 +152,7 @@ impl AttemptPlan {
             sent: target.sent,
             project: &project,
             is_in_project: self.is_in_project(),
-            command_line,
+            result_patterns: &result_patterns,
         };
         let [mut common, mut own] = trace.into_parts(task);
         self.host.read_lists.move_shared_entries(target.run, &mut common, &mut own);

@@ -81,7 +81,7 @@ fn a_file_that_the_task_makes_is_none_that_it_reads() {
         task.read(name);
         task.create(name);
     }
-    assert_eq!(task.entries(), "~/v1/a:Written");
+    assert_eq!(task.entries(), "out:Created ~/v1/a:Written");
 }
 
 #[test]
@@ -161,33 +161,33 @@ fn too_many_files_are_recorded_by_their_folders() {
 }
 
 #[test]
-fn a_subfolder_is_listed_by_name_unless_the_task_writes_into_it() {
+fn a_subfolder_is_listed_by_name_unless_the_task_has_made_all_its_files() {
     let mut task = Task::new();
-    fs::create_dir(as_path(&task.path("worker/wd/in"))).unwrap();
-    task.recorder.list(&task.path("worker/wd/in"), false);
-    assert_eq!(task.entries(), "in:InputListing in:Listing");
+    for folder in ["in", "own"] {
+        fs::create_dir(as_path(&task.path(&format!("worker/wd/{folder}")))).unwrap();
+        task.create(&format!("worker/wd/{folder}/out"));
+    }
+    fs::write(as_path(&task.path("worker/wd/in/a")), "").unwrap();
 
-    task.create("worker/wd/in/out");
-    assert_eq!(task.entries(), "in:Listing");
+    task.recorder.list(&task.path("worker/wd/in"), false);
+    task.recorder.list(&task.path("worker/wd/own"), false);
+    assert_eq!(task.entries(), "in:InputListing in:Listing own:Listing");
 }
 
 #[test]
-fn a_folder_of_outputs_is_listed_by_name_only_if_an_input_is_first_used_afterwards() {
+fn a_path_that_the_task_makes_after_a_vain_look_is_recorded_unless_it_is_temporary() {
     let mut task = Task::new();
-    fs::create_dir(as_path(&task.path("worker/wd/in"))).unwrap();
-    for input in ["worker/wd/in/a", "worker/wd/in/b"] {
-        fs::write(as_path(&task.path(input)), "").unwrap();
+    for name in ["conf", "db-wal", "part"] {
+        task.read(&format!("worker/wd/{name}"));
+        task.write(&format!("worker/wd/{name}"));
     }
 
-    task.read("worker/wd/in/a");
-    task.create("worker/wd/in/out");
-    task.recorder.list(&task.path("worker/wd/in"), false);
-    task.read("worker/wd/in/a");
-    task.read("worker/wd/in/out");
-    assert_eq!(task.entries(), "in/a:Present in:Listing");
-
-    task.read("worker/wd/in/b");
-    assert_eq!(task.entries(), "in/a:Present in/b:Present in:OutputListing in:Listing");
+    let exclusive = OpenFlags(libc::O_RDWR | libc::O_CREAT | libc::O_EXCL);
+    task.recorder.open(1, &task.path("worker/wd/tmp.x7"), exclusive);
+    for name in ["conf", "out", "tmp.x7"] {
+        task.create(&format!("worker/wd/{name}"));
+    }
+    assert_eq!(task.entries(), "conf:Created db-wal:Created");
 }
 
 #[test]

@@ -67,6 +67,11 @@ impl JobInputs {
         }
     }
 
+    /// It is empty for a job without local inputs.
+    pub fn mirror(&self) -> &str {
+        &self.mirror
+    }
+
     pub fn has_selection(&self) -> bool {
         self.selection.is_some()
     }

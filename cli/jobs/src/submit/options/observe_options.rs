@@ -1,6 +1,7 @@
 //! `--no-observe` and `--ignore`: what a stored job's results are compared by.
 
 use lote_files::snapshot::python_environments::normalize;
+use lote_reads::comparison::is_stored_path;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -30,6 +31,10 @@ impl ObserveArguments {
     pub fn ignored_paths(&self) -> Vec<PathBuf> {
         let typed = self.ignore.iter().filter(|item| !item.starts_with('$')).map(Path::new);
         let forms = |path: &Path| {
+            if is_stored_path(path) {
+                return [Some(path.to_owned()), None, None];
+            }
+
             let in_real_folder = std::path::absolute(path)
                 .ok()
                 .and_then(|path| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)));

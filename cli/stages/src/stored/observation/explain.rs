@@ -9,7 +9,7 @@ use lote_client::Client;
 use lote_client::connection::outage_retry::with_retries;
 use lote_files::result_folder;
 use lote_files::snapshot::project::short_path;
-use lote_reads::comparison::{Change, Comparison};
+use lote_reads::comparison::{Change, Comparison, is_stored_path};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::files::result_stamp::ListId;
@@ -83,18 +83,28 @@ impl CheckedStage {
         self.verdict.outdated.clone()
     }
 
-    /// Lets the console and later stages know the verdict, and deletes the lists without results.
-    /// The job must have been submitted.
+    /// Whether the job was last submitted from the place for which this verdict is made.
+    pub fn has_same_origin(&self) -> bool {
+        self.lists.check.as_ref().is_none_or(|last| last.origin == self.verdict.origin)
+    }
+
+    /// Saves the verdict, and deletes the lists without results.
     pub async fn save(&self, client: &Client) -> anyhow::Result<()> {
-        let StageLists { container, check_name, unused, .. } = &self.lists;
+        self.save_verdict(client).await?;
+
+        let StageLists { container, unused, .. } = &self.lists;
+        let deletions = stream::iter(unused)
+            .map(|file| client.delete_blob_if_unchanged(container, &file.name, &file.etag));
+        let deleted = deletions.buffer_unordered(CONCURRENT_DELETIONS_MAX).try_collect::<Vec<_>>();
+        deleted.await.map(drop).context("could not delete the lists of former results")
+    }
+
+    /// Lets the console and later stages know the verdict. The job must have been submitted.
+    pub async fn save_verdict(&self, client: &Client) -> anyhow::Result<()> {
+        let StageLists { container, check_name, .. } = &self.lists;
         let text = serde_json::to_vec(&self.verdict)?;
-        let save = async {
-            with_retries(|| client.put_blob(container, check_name, text.clone())).await?;
-            let deletions = stream::iter(unused)
-                .map(|file| client.delete_blob_if_unchanged(container, &file.name, &file.etag));
-            deletions.buffer_unordered(CONCURRENT_DELETIONS_MAX).try_collect::<Vec<bool>>().await
-        };
-        save.await.map(drop).context("could not save which results are current")
+        let saved = with_retries(|| client.put_blob(container, check_name, text.clone())).await;
+        saved.map(drop).context("could not save which results are current")
     }
 
     /// Says why tasks have to run.
@@ -260,7 +270,9 @@ fn advise(change: &Change, has_project: bool) -> String {
             ignore(path)
         ),
         Change::Lacked(path) => {
-            let send = if path.ancestors().any(result_folder::is_marked) {
+            let send = if is_stored_path(path) {
+                "give it to the tasks with --input"
+            } else if path.ancestors().any(result_folder::is_marked) {
                 "it is the result of another stage, so name its folder with `--input ./FOLDER/`"
             } else if !has_project {
                 "remove --store, so that the stage runs in your folder, or send that with `--with .`"
@@ -271,6 +283,11 @@ fn advise(change: &Change, has_project: bool) -> String {
             };
             format!("{send}, or add `{}` if the tasks do not need the file", ignore(path))
         }
+        Change::Unlisted(path) if is_stored_path(path) => format!(
+            "name the files that each task needs with --input, or give it a whole folder with \
+             --each-folder. If a task should see only its own inputs there, add `{}`",
+            ignore(path.parent().unwrap_or(path))
+        ),
         Change::Unlisted(path) => format!(
             "remove --store, so that the stage runs in your folder, or name the files that each \
              task needs with --input. If a task should see only its own inputs there, add `{}`",
