@@ -288,7 +288,8 @@ impl MessageBuilder {
         }
 
         let stored = fingerprinters.of(task.job).map(|fingerprinter| fingerprinter.job());
-        line_pipefail::prepare(&mut spec, stored);
+        let read_job = || engine.read(|cluster| Some(Arc::clone(&cluster.job(task.job)?.spec)));
+        line_pipefail::prepare(&mut spec, stored, read_job);
 
         // Renew first: the store is known by its original address, which signing may replace.
         if !spec.output_files.is_empty() {

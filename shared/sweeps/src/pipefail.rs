@@ -6,11 +6,14 @@
 
 use crate::programs::program_name;
 use crate::shell_line::{PipeWriter, ShellLine};
+use lote_types::parse::shell;
 
-/// The first trap is for a builtin that gets SIGPIPE, and the second for a program. The blank keeps
-/// the brace apart from a keyword before it.
-const FORGIVE_SIGPIPE: Wrapper = Wrapper {
-    before: " { trap 'exit 0' PIPE; trap '[ $? != 141 ] || exit 0' EXIT; ",
+/// The first trap is for a builtin that gets SIGPIPE, and the second for a program. Python and Java
+/// ignore that signal, and fail with an ordinary code, so `read -t 0` asks whether the reader has
+/// gone. The blank keeps the brace apart from a keyword before it.
+const FORGIVE_EARLY_READER: Wrapper = Wrapper {
+    before: " { trap 'exit 0' PIPE; \
+             trap 'case $? in 0|141) exit 0;; esac; ! read -t 0 <&1 2>/dev/null || exit 0' EXIT; ",
     after: "; } ",
 };
 const FORGIVE_ALL: Wrapper = Wrapper { before: " { ( ", after: " ) || :; } " };
@@ -29,8 +32,8 @@ struct Wrapper {
 /// Rewrites a line that runs with `pipefail`, and whose values have been filled in:
 ///
 /// - In the condition of `if`, `while` or `until`, only the last part of a pipeline counts.
-/// - Elsewhere, a part that SIGPIPE has killed counts as successful. The exception is `tee`, whose
-///   file would be incomplete.
+/// - Elsewhere, a part that fails after its reader has ended counts as successful, because the
+///   reader had all that it wanted. The exception is `tee`, whose file would be incomplete.
 ///
 /// A line whose structure is not known stays as it is.
 pub fn forgive_early_readers(text: &str) -> String {
@@ -56,6 +59,16 @@ pub fn forgive_early_readers(text: &str) -> String {
     wrapped + &text[copied..]
 }
 
+/// An exported function runs in the line's own shell, and so with its `pipefail`. Returns the
+/// command that replaces it there, or `None` if the variable is no function with a pipeline. The
+/// variable itself stays, because stages compare it.
+pub fn redefine_function(variable: &str, value: &str) -> Option<String> {
+    let name = variable.strip_prefix("BASH_FUNC_")?.strip_suffix("%%")?;
+    let definition = format!("{name} {value}");
+    let rewritten = forgive_early_readers(&definition);
+    (rewritten != definition).then(|| format!("eval {}; ", shell::quote_on_one_line(&[rewritten])))
+}
+
 fn choose_wrapper(line: &ShellLine<'_>, writer: &PipeWriter) -> Option<Wrapper> {
     let commands = &line.commands()[writer.commands.clone()];
     if commands.iter().any(|words| STATE_COMMANDS.contains(&words[0].as_str())) {
@@ -72,7 +85,7 @@ fn choose_wrapper(line: &ShellLine<'_>, writer: &PipeWriter) -> Option<Wrapper> 
     let is_timed = text.split_whitespace().next() == Some("time");
     // In a substitution, bash 5.2 misplaces a `;` that follows a here-document.
     let is_unsafe = writer.has_document && writer.context.is_nested;
-    (!(has_tee || reads_state || is_timed || is_unsafe)).then_some(FORGIVE_SIGPIPE)
+    (!(has_tee || reads_state || is_timed || is_unsafe)).then_some(FORGIVE_EARLY_READER)
 }
 
 #[cfg(test)]

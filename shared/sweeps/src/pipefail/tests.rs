@@ -34,12 +34,33 @@ fn a_reader_that_stops_early_fails_no_pipeline() {
 }
 
 #[test]
+fn a_writer_that_ignores_the_signal_is_forgiven_too() {
+    let writer = "sh -c 'trap \"\" PIPE; while echo y; do :; done; exit 1' 2>log";
+    for line in [
+        format!("{writer} | head -1"),
+        format!("{writer} | grep -q y && echo y || echo n"),
+        format!("has() {{ {writer} | grep -q y; }}; if has; then echo y; else echo n; fi"),
+    ] {
+        assert_eq!(run("bash", &line).as_deref(), Some("y"), "{line}");
+    }
+}
+
+#[test]
+fn an_exported_function_takes_the_branch_that_it_takes_without_pipefail() {
+    let value = "() {  if yes | grep -q y; then\n echo y;\n else\n echo n;\n fi\n}";
+    let line = redefine_function("BASH_FUNC_has%%", value).unwrap() + "set -eo pipefail; has";
+    let output = Command::new("bash").args(["-c", &line]).env("BASH_FUNC_has%%", value).output();
+    assert_eq!(output.unwrap().stdout, b"y\n");
+}
+
+#[test]
 fn only_the_last_part_of_a_condition_counts() {
     for line in [
         "{ echo ERROR; seq 1000000; } | gzip >a.gz\n\
          if zcat a.gz | grep -q ERROR; then echo yes; else echo no; fi",
         "if false; then :; elif (echo a; exit 3) | grep -q a; then echo yes; fi",
         "if ! yes | tee f | grep -q y; then echo no; else echo yes; fi",
+        "if yes | grep -q ^y$; then echo yes; fi",
         "if(yes)|grep -q y; then echo yes; fi",
         "if echo a | grep -q b; then echo no; else echo yes; fi",
         "while yes | grep -q y; do echo yes; break; done",

@@ -42,6 +42,9 @@ pub(super) fn mask(line: &str, hidden: impl Iterator<Item = Range<usize>>) -> St
             // It lacks `<>`, and accepts no `<<<` after another redirection.
             [b'<', b'<', b'<', ..] => (b"<  ", 3),
             [b'<', b'>', ..] => (b"< ", 2),
+            // It takes no `$` at the end of a word for text, as in `grep ^a$;`.
+            [b'$', b'$', ..] => (&[], 2),
+            [b'$', b';' | b'|' | b'&' | b'>' | b')', ..] => (&[MASK], 1),
             // It accepts no variable after the base of a number.
             [b'1', b'0', b'#', b'$', ..] if !continues_word => (b"10+", 3),
             _ => (&[], 1),
