@@ -100,6 +100,7 @@ pub fn stream_updates(request: PageRequest) -> HttpResponse {
     rt::spawn(async move {
         let mut tick = live.tick.clone();
         let mut sent: BTreeMap<&'static str, Arc<str>> = BTreeMap::new();
+        let mut layout = None;
         // Make a browser that loses this coordinator try again soon.
         let mut pending = "retry: 1000\n".to_owned();
 
@@ -117,6 +118,11 @@ pub fn stream_updates(request: PageRequest) -> HttpResponse {
                 live.sections(&request, current_tick).await
             };
             let Some(sections) = sections else { return };
+
+            let ids = Vec::from_iter(sections.iter().map(|(id, _)| *id));
+            if layout.replace(ids.clone()).is_some_and(|earlier| earlier != ids) {
+                pending.push_str("event: layout\ndata: -\n\n");
+            }
 
             let majority = as_event(layout::majority_warning(&request));
             for (id, event) in sections.iter().chain([&majority]) {

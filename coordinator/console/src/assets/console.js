@@ -177,6 +177,8 @@ const listen = () => {
     place(JSON.parse(news.data));
   };
   stream.addEventListener("now", isCurrent);
+  // The page has gained or lost a section, as when its job is shared. A reload would lose typed text.
+  stream.addEventListener("layout", () => document.querySelector("form.fields") || location.reload());
   // It tries again by itself, but not after a refusal, as when the user has been signed out.
   stream.onerror = () => {
     hasNews = false;

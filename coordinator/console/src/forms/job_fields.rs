@@ -22,7 +22,10 @@ pub fn can_hold(job: &JobDescription) -> bool {
     fill(&mut values, job);
     let copy = parse(&mut values, Some(job));
 
+    // A browser turns a carriage return in a field into a line end, or drops it.
+    let has_carriage_return = values.values.iter().any(|(_, value)| value.contains('\r'));
     values.is_valid()
+        && !has_carriage_return
         && copy.tasks.is_stored == job.tasks.is_stored
         && copy.tasks.expand().is_ok_and(|tasks| job.tasks.expand() == Ok(tasks))
 }
@@ -329,6 +332,7 @@ mod tests {
             (own_lines("./fit"), "fit", false),
             (words("wc"), "a\nb", false),
             (words("wc"), " a", false),
+            (line("tr -d '\r' <{}"), "a", false),
         ] {
             let values = TaskValues::of_lines([value.to_owned()]);
             let job = JobDescription {

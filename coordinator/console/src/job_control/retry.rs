@@ -16,7 +16,8 @@ use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::membership::members;
 use lote_core::state::{Cluster, JobRecord};
-use lote_types::model::{JobId, JobState, TaskId, UserIdentity};
+use lote_types::model::{JobId, JobState, TaskId, TaskKey, UserIdentity};
+use lote_types::spec::TaskSpec;
 use maud::{Markup, html};
 use std::time::Duration;
 
@@ -136,10 +137,17 @@ pub enum Retryable {
     /// The tasks run as the visitor. Failed ones start again in their open job, which needs no new
     /// proof of identity.
     Failed,
+    /// Only `lote retry` can.
     None,
+    /// The job belongs to a stage in its user's folder, so only `lote make` can.
+    OnlyByStage,
 }
 
 impl Retryable {
+    pub fn includes_failed(self) -> bool {
+        matches!(self, Retryable::All | Retryable::Failed)
+    }
+
     /// Judges by the first task of each run, because all tasks of one submission run as the same
     /// user. Reads from disk.
     pub fn for_job(request: &PageRequest, job: &str) -> Retryable {
@@ -153,13 +161,18 @@ impl Retryable {
         });
         let Some(runs) = runs else { return Retryable::None };
 
+        let read_spec = |task: &Option<TaskKey>| engine.task_spec(caller.account, (*task)?).ok()?;
+        let specs: Vec<Option<TaskSpec>> = runs.iter().map(|(_, task)| read_spec(task)).collect();
+        if specs.iter().flatten().flat_map(|spec| &spec.process).any(|it| it.journal.is_some()) {
+            return Retryable::OnlyByStage;
+        }
+
         // The tasks would run with the old files, although the user has probably corrected them.
         if runs.iter().any(|(run, _)| run.spec.snapshot.is_some()) {
             return Retryable::None;
         }
 
-        for (run, task) in &runs {
-            let spec = task.and_then(|task| engine.task_spec(caller.account, task).ok()?);
+        for ((run, _), spec) in runs.iter().zip(specs) {
             if let Some(spec) = spec
                 && !spec.is_person_optional
                 && let UserIdentity::Person(person) = spec.user_identity

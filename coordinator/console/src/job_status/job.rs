@@ -283,7 +283,7 @@ impl JobPageContext<'_> {
                     }
                 }
                 div.deeds {
-                    @if failed > 0 && self.retryable != Retryable::None { (self.retry_button()) }
+                    @if failed > 0 && self.retryable.includes_failed() { (self.retry_button()) }
                     @if !job.is_over() { (self.start_buttons()) }
                     @if !job.is_over() {
                         (button(

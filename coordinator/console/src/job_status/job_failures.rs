@@ -126,7 +126,7 @@ pub fn render(
                         td.input { (task_names) }
                         td { (host_names) }
                         td {
-                            @if retryable != Retryable::None {
+                            @if retryable.includes_failed() {
                                 (button(request, "Retry", &FormAction {
                                     kind: "retry",
                                     targets: &[

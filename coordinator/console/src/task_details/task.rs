@@ -173,7 +173,7 @@ fn render_head(
                 (status) " · pool " a href=(link(&["pools", &details.pool])) { (details.pool) }
             }
             div.deeds {
-                @if can_repeat && retryable != Retryable::None {
+                @if can_repeat && retryable.includes_failed() {
                     (main_button(request, format::RETRY, &action("task-again", None)))
                 }
                 @if !is_over && !is_job_over {
