@@ -64,6 +64,8 @@ fn choose_mode(created: u32, task_mode: Option<u32>, old: Option<u32>) -> u32 {
         None => here,
         Some(USUAL_MODE) => plain,
         Some(USUAL_PROGRAM_MODE) => executable,
+        // An isolated user's umask gives these to every file, so they are no choice of the task.
+        Some(mode @ (0o640 | 0o750)) => mode & executable,
         Some(mode) if old.is_some() => mode & executable,
         Some(mode) => mode,
     }
@@ -80,6 +82,8 @@ mod tests {
             (0o644, Some(0o4755), None, 0o755),
             (0o644, Some(0o664), None, 0o664),
             (0o600, Some(0o755), None, 0o700),
+            (0o600, Some(0o640), None, 0o600),
+            (0o644, Some(0o640), None, 0o640),
             (0o664, Some(0o644), None, 0o664),
             (0o644, Some(0o755), Some(0o640), 0o750),
             (0o644, Some(0o644), Some(0o755), 0o644),
