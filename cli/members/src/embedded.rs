@@ -7,7 +7,7 @@ pub mod down;
 pub mod https;
 pub mod locked_data_dir;
 pub(super) mod other_instances;
-pub(super) mod remembered_options;
+pub(crate) mod remembered_options;
 pub mod temp_data_dir;
 pub mod up;
 pub(super) mod up_process;

@@ -15,7 +15,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-const SETTINGS_FILE: &str = "personal.json";
+pub const SETTINGS_FILE: &str = "personal.json";
 const FOLDER_PREFIX: &str = "queue-";
 
 /// The settings that a personal queue keeps in its data folder.

@@ -18,7 +18,7 @@ use lote_worker::machine::{VisibleGpuLists, unless_in_task};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-const OPTIONS_FILE: &str = "options.json";
+pub(crate) const OPTIONS_FILE: &str = "options.json";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

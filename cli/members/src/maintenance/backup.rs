@@ -17,6 +17,7 @@ mod schedule;
 
 use crate::embedded::https::AUTHORITY_FILE;
 use crate::embedded::locked_data_dir::{LockedDataDir, has_only, remove_if_exists};
+use crate::embedded::remembered_options;
 use crate::membership::saved_membership;
 use crate::membership::saved_membership::SavedCoordinator;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -25,6 +26,7 @@ use lote_api::file_storage::storage::LostFile;
 use lote_api::routes;
 use lote_client::Client;
 use lote_client::local_cluster::data_dir::JOINABLE_FILE;
+use lote_client::local_cluster::personal_queue;
 use lote_coordinator::chunks::{folder_marker, lost_files};
 use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::data_dir::recover::{read_snapshot, restore as restore_state};
@@ -57,8 +59,15 @@ const INFO_FILE: &str = "backup.json";
 const UNFINISHED_FILE: &str = "unfinished";
 /// Small files of the data folder that describe the cluster rather than this machine. Some may be
 /// missing.
-const CLUSTER_FILES: [&str; 5] =
-    ["account.json", "cluster.json", "ca.pem", AUTHORITY_FILE, JOINABLE_FILE];
+const CLUSTER_FILES: [&str; 7] = [
+    "account.json",
+    "cluster.json",
+    "ca.pem",
+    AUTHORITY_FILE,
+    JOINABLE_FILE,
+    personal_queue::SETTINGS_FILE,
+    remembered_options::OPTIONS_FILE,
+];
 /// Size limit for each file in `CLUSTER_FILES`.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// How many lost files a message names.
