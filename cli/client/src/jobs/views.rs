@@ -21,6 +21,16 @@ pub async fn job_patiently(client: &Client, job: &str) -> anyhow::Result<JobView
     client.ask_patiently(routes::JOB_VIEW.at([job])).await
 }
 
+/// Fails if the coordinator is too old to serve views. A command that will follow its job asks this
+/// first, so that it does not report a refusal while the job runs.
+pub async fn check_are_served(client: &Client) -> anyhow::Result<()> {
+    match job(client, "-").await {
+        Err(error) if has_any_code(&error, &[Code::InvalidUri]) => Err(error),
+        // The submission reports any other error better.
+        _ => Ok(()),
+    }
+}
+
 pub async fn overview(client: &Client, job: &str) -> anyhow::Result<JobOverview> {
     let view = client.ask(routes::JOB_VIEW.at([job]).query("overview", &true)).await?;
     Ok(*view.overview.unwrap_or_default())

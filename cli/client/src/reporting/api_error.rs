@@ -121,7 +121,8 @@ impl ApiError {
 
         if self.is_unknown_route() {
             let cause = "the coordinator is older than this `lote`; upgrade the coordinator, or \
-                         use a `lote` of its release";
+                         use a `lote` of its release. A personal queue needs `lote down` and `lote \
+                         up --detach`";
             return Some(cause.to_owned());
         }
 

@@ -339,9 +339,12 @@ async fn failure_hint(
              repeat this command"
         ));
     }
+
+    let has_timed_out = groups.iter().any(|group| group.kind() == FailureKind::TimeLimit);
+    let option = if has_timed_out { " --time-limit TIME" } else { "" };
     Ok(format!(
         "`lote logs {job} --failed` shows the output of the failed tasks, and `lote retry \
-         {job}` runs them again"
+         {job}{option}` runs them again"
     ))
 }
 

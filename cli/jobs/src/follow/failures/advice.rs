@@ -29,7 +29,7 @@ pub async fn print_explanations(client: &Client, job: &str, rows: &[FailureSumma
         }
     }
 
-    for text in explain(job, rows) {
+    for text in explain(rows) {
         note!("{text}");
     }
 
@@ -58,10 +58,14 @@ pub async fn print_start_task_failure(client: &Client, pool: &str) {
     }
 }
 
-fn explain(job: &str, rows: &[FailureSummary]) -> Vec<String> {
+fn explain(rows: &[FailureSummary]) -> Vec<String> {
     let mut sentences = Vec::new();
     if let Some(tasks) = count_tasks(rows, FailureKind::TimeLimit) {
-        sentences.push(format!("{tasks} reached the time limit; {}", time_limit_advice(job)));
+        // The way to run them again depends on the kind of the job.
+        sentences.push(format!(
+            "{tasks} reached the time limit, which --retries does not cover; run them again with a \
+             longer --time-limit"
+        ));
     }
     if let Some(tasks) = count_tasks(rows, FailureKind::MissingResults) {
         sentences.push(format!(
@@ -114,15 +118,15 @@ mod tests {
             failed(1, 143, "TaskEnded", Some(EndCause::Cancelled)),
             FailureSummary { is_server_error: true, ..failed(1, 0, "FileUploadMiscError", None) },
         ];
-        assert_eq!(explain("j", &others), Vec::<String>::new());
+        assert_eq!(explain(&others), Vec::<String>::new());
 
         let rows = [
             failed(2, 143, "TaskEnded", Some(EndCause::TimeLimit)),
             failed(1, 137, "TaskEnded", Some(EndCause::TimeLimit)),
             failed(1, 0, "FileUploadMiscError", None),
         ];
-        let sentences = explain("j", &rows);
-        assert!(sentences[0].starts_with("3 tasks reached the time limit; --retries does not"));
+        let sentences = explain(&rows);
+        assert!(sentences[0].starts_with("3 tasks reached the time limit, which --retries"));
         assert!(sentences[1].starts_with("the command of 1 task succeeded, but its results"));
     }
 }

@@ -48,8 +48,8 @@ impl SubmitArguments {
     pub fn refuse_piped_input(&self) -> anyhow::Result<()> {
         ensure!(
             self.no_stdin || self.reads_list_from_stdin() || !stdin::has_own_data()?,
-            "`lote make` does not send standard input; save the data in a file, and name that with \
-             --input ./FILE, or add --no-stdin to ignore it"
+            "`lote make` does not send standard input; save the data in a file, and read that in \
+             the line, as in `< FILE`, or add --no-stdin to ignore it"
         );
         Ok(())
     }

@@ -86,7 +86,7 @@ const ABSENT_OPTIONS: [(&[&str], &[SubmittingCommand], Absence); 15] = [
     (
         &["stdin"],
         &[Make],
-        Refused("`lote make` does not send standard input; send a file with --file"),
+        Refused("`lote make` does not send standard input; read a file in the line instead"),
     ),
     (
         &["collect"],

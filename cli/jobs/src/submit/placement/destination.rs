@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use futures::future::LocalBoxFuture;
 use lote_client::batch_types;
 use lote_client::identity::run_as_submitter::VouchedSubmitter;
+use lote_client::jobs::views;
 use lote_client::local_cluster::personal_queue;
 use lote_client::{Client, azure_routes};
 use lote_files::sent_files::FileSet;
@@ -36,6 +37,10 @@ impl SubmitDestination {
         job: &LocalJob,
         earlier_remotes: Option<&RemoteChoice>,
     ) -> anyhow::Result<SubmitDestination> {
+        if job.waits {
+            views::check_are_served(client).await?;
+        }
+
         let remotes = job.remote.choice(earlier_remotes);
         if remotes.is_some() {
             remote_option::check_collect(&job.collect)?;
