@@ -60,6 +60,30 @@ def test_a_copy_is_current_and_needs_no_cluster(project):
     assert "mkdir .lote-make" in copy("cd texts; lote make inner true", 1)
 
 
+def test_a_copy_notices_that_its_tasks_would_read_other_files(project):
+    project("mkdir -p old/p new; echo 1 >old/ref; echo 2 >new/ref; echo 3 >old/p/own")
+    lines = [stage("near", "cat ../ref > a"), stage("named", f"cat {project.path}/old/p/own > b")]
+    project(f"cd old/p; lote make {lines[0]}; lote make {lines[1]}; cp -a . ../../new/p; echo 4 >own")
+
+    copy = Project(project.desk, f"{project.path.name}/new/p")
+    assert [copy.ran(line) for line in lines * 2] == [1, 1, 0, 0]
+    assert (copy.words("a"), copy.words("b")) == ("2", "4")
+
+
+def test_an_exported_function_counts_with_its_variables_and_takes_the_shells_branch(project):
+    define = 'fit() { if yes | grep -q y; then echo "$RATE"; fi; }; export -f fit'
+    for rate in ("1", "2"):
+        project(f"{define}; RATE={rate} lote make fit 'fit > out'")
+        assert project.words("out") == rate
+
+
+def test_a_changed_row_does_not_pass_off_the_old_rows_checkpoint(project):
+    train = stage("train", "[ -e ckpt ] || echo {} >ckpt; rate=$(cat ckpt); echo $rate >ckpt")
+    assert project.ran(f"{train} ::: 1") == 1
+    project.stops(f"{train} ::: 2", "usedFormer")
+    assert (project.ran(f"--fresh {train} ::: 3"), project.words("ckpt")) == (1, "3")
+
+
 def test_a_task_sees_the_real_folder_without_the_record(project):
     project("seq 200000 >big; touch -d 2020-01-01 big; echo secret >key; chmod 600 key")
     project.ran(stage("misc", "sort -n big | head -1 > first; date -r big +%Y > year; gzip -k key"))
@@ -115,6 +139,27 @@ def test_an_edited_result_and_a_consumed_input_survive(project):
         assert (project.words("done/a"), project.set_aside("report")) == ("letter", ["1 remark", "2"])
 
 
+def test_the_only_copy_of_an_input_is_not_set_aside(project):
+    project("mkdir in; echo good | gzip >in/a.gz; echo bad | gzip >in/b.gz")
+    project.stops(stage("unpack", "gunzip {}; grep good {.} > {/.}.out", "--skip-failed --each 'in/*.gz'"), "failed")
+
+    project("echo raw >data")
+    assert project.ran(stage("keep", "mv data data.orig; tr a-z A-Z < data.orig > data", "--fresh")) == 1
+    project.stops(stage("keep", "mv data data.orig; rev < data.orig > data", "--fresh"), "secondChange")
+    assert (project.words("in/b"), project.words("data.orig")) == ("bad", "raw")
+
+
+def test_a_result_on_another_file_system_is_set_aside(project):
+    scratch = f"/dev/shm/{project.path.name}"
+    project(f"mkdir {scratch}; ln -s {scratch} out; lote make far 'echo 1 > out/r'; lote make --drop far; rmdir {scratch}")
+    assert project.set_aside(f"{scratch[1:]}/r") == ["1"]
+
+
+def test_a_passed_variable_counts_whatever_its_name(project):
+    line = stage("limit", "echo $MAX_TOKEN > out")
+    assert [project.ran(f"--env MAX_TOKEN={value} {line}") for value in (5, 5, 6)] == [1, 0, 1]
+
+
 def test_a_rerun_may_replace_its_own_links_and_folders(project):
     build = stage("build", "ln -sf in link; t=$(mktemp -d); cp link $t/x; rm -rf result; mv $t result")
     project(f"echo 1 >in; lote make {build}; echo 2 >in")
@@ -138,6 +183,16 @@ def test_a_pattern_that_matches_its_own_former_result_stops_the_stage(project):
     project(f"seq 2 >a.txt; lote make {sizes}; seq 3 >a.txt")
     project.stops(sizes, "usedFormer")
     assert (project.ran(f"--fresh {sizes}"), project.words("sizes.txt")) == (1, "3 a.txt")
+
+
+def test_a_rerun_may_match_what_it_has_rewritten_and_touch_a_shared_file(project):
+    add_texts(project)
+    merge = stage("merge", "cp texts/*.txt out/; cat out/*.txt > all")
+    each = stage("each", "wc -w < {} > {/.}.n; touch done", "--each 'texts/*.txt'")
+    assert (project.ran(merge), project.ran(each)) == (1, 2)
+
+    project("echo or >texts/a.txt")
+    assert (project.ran(merge), project.ran(each), project.words("all")) == (1, 1, "or no no no")
 
 
 def test_a_failed_task_may_resume_but_not_pass_off_half_a_result(project):
@@ -202,6 +257,53 @@ def test_stages_run_side_by_side_but_read_nothing_half_written(project, gate):
     project.stops(stage("copy", "cp slow.out copy.out"), "stillWritten")
     gate.open()
     assert project.ran(slow) == 0
+    project.stops(stage("last", "cat copy.out > last.out"), "earlierOutdated")
+
+
+def test_an_interrupted_task_runs_again_unless_it_would_change_a_file_twice(ann, gate):
+    ann("lote up --detach")
+    project = Project(ann)
+    project("echo x >raw")
+    lines = {"edit": f"sed -i s/x/xx/ raw; {gate.wait}", "plain": f"{gate.wait}; echo whole >out"}
+    for name, line in lines.items():
+        project(f"(set +e; lote make {stage(name, line)}; echo $? >../{name}) >/dev/null 2>&1 </dev/null &")
+    wait_for("both tasks to start", lambda: len(gate.waiting()) == 2)
+
+    ann("lote down --force; lote up --detach")
+    gate.open()
+    wait_for("both commands to end", lambda: len(ann("cat ~/edit ~/plain 2>/dev/null || true").split()) == 2)
+    with promise(NOTHING_RUNS_TWICE):
+        assert project.words("raw") == "xx"
+    assert (ann("cat ~/edit ~/plain").split(), project.words("out")) == (["1", "0"], "whole")
+    project.stops(stage("edit", lines["edit"]), "secondChange")
+
+
+def test_a_folder_may_be_copied_and_moved_while_its_stage_runs(project, gate):
+    rows = stage("rows", f"cat a >> all; {gate.wait}; cat a >> all", "--fresh")
+    project("mkdir p; echo 1 >p/a")
+    project(f"cd p; (set +e; lote make {rows}; echo $? >{project.path}/code) >/dev/null 2>&1 </dev/null &")
+    wait_for("the task to start", gate.waiting)
+    project("cp -a p copy; mv p moved")
+    gate.open()
+    wait_for("the command to end", (project.path / "code").exists)
+
+    copy, moved = (Project(project.desk, f"{project.path.name}/{name}") for name in ("copy", "moved"))
+    assert (copy.ran(rows), copy.words("all")) == (1, "1 1")
+    moved("echo 2 >a")
+    assert (moved.ran(rows), moved.words("all")) == (1, "2 2")
+
+
+def test_stages_of_both_kinds_check_each_other(project):
+    project("mkdir in o; echo good >in/a; echo bad >in/b")
+    name = project.path.name
+    project.stops(stage("own", "grep good {} > o/{/}", "--each in/"), "failed")
+    merge = stage(f"{name}-merge", "cat o/* > all", "--input ./o/ --store all")
+    assert "--as-is own" in project(f"lote make {merge}", 1)
+
+    project("lote make " + stage(name, "grep good {} > {/}.o", "--each in/ --store {/}.o --store-in ./res"), 1)
+    total = stage("total", "cat res/*.o > total")
+    assert f"--as-is {name}" in project.stops(total, "earlierOutdated")
+    assert project.ran(f"--as-is {name} {total}") == 0
 
 
 def test_the_pipeline_and_the_history_of_a_file_are_shown(project):
@@ -257,6 +359,14 @@ def test_each_stage_may_run_on_another_machine(ann):
     project("echo one >texts/b.txt")
     assert (project.ran(f"--host desk {COUNT}"), project.ran(f"--host spare {TOTAL}")) == (1, 1)
     assert project.words("total.txt") == "2 1"
+
+
+def test_a_file_that_the_snapshot_leaves_out_is_named_with_its_remedy(project):
+    project("echo 1 >extra; echo extra >.loteignore")
+    line = stage("one", "cat ext* > out || true", "--bring always")
+    assert ".loteignore" in project.stops(line, "lacked")
+    project("echo '!extra' >>.loteignore")
+    assert (project.ran(line), project.words("out")) == (1, "1")
 
 
 def test_only_the_users_files_count_as_brought_back(project):

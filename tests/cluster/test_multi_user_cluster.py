@@ -17,13 +17,26 @@ __all__ = ["lab"]
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(180)]
 
 
-def test_people_share_two_machines(lab):
+def check_a_look_at_a_running_stage(lab: Lab, gate) -> None:
+    """A signed-in user has no data folder through which a second command could find the stage's job."""
+    stage = f"mkdir -p side; cd side; lote make slow '{gate.wait}; echo 1 >out'"
+    lab.reader(f"({stage}) >/dev/null 2>&1 </dev/null &")
+    wait_for("the task to start", gate.waiting)
+    assert "running as job" in lab.reader("cd side; lote make")
+
+    gate.open()
+    assert json.loads(lab.reader(stage.replace("lote make", "lote make --output json")))["submitted"] == 0
+
+
+def test_people_share_two_machines(lab, gate):
     pools = json.loads(lab.operate("lote pool list --output json"))["pools"]
     assert [(pool["id"], pool["currentDedicatedNodes"]) for pool in pools] == [("main", 2)]
 
     # Each line of the page, as it stands there, on the machine without a coordinator.
     follow("docs/guides/lab.md", lab.reader, until="## Teams")
     assert "as anna, using your Unix login on this machine" in lab.reader("lote whoami")
+
+    check_a_look_at_a_running_stage(lab, gate)
 
     # What is whose: the outline for all, the rest for its owner, changes for its owner and the operator.
     code, _, complained = lab.person("ben", "lote job submit --id bens --wait -- echo secret")

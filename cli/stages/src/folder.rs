@@ -11,12 +11,13 @@
 //! that. Each module uses only those below it:
 //!
 //! * The commands: `make` runs a stage, `tidy` prunes or drops stages, `overview` lists them, and
-//!   `history` shows how a file was made.
+//!   `history` shows how a file was made. `stored_inputs` checks stages for a stored job.
 //! * What they share: `tasks` reads a command's tasks, `jobs` awaits a job, `set_aside` moves
 //!   files, `ignored_variables` keeps those of the whole folder, and `workspace` holds the locked
 //!   record. `disk` looks at the files.
 //! * The rules, which are pure: `settle`, with `former_files` and `attempt`, adds a job's journals
-//!   to the record. `stops` and `plan` judge a stage, through the relations of `pipeline`.
+//!   to the record. `stops` and `plan`, with `other_places`, judge a stage through the relations
+//!   of `pipeline`.
 //! * Their data: `files`, `record` and `paths`.
 
 mod attempt;
@@ -27,6 +28,7 @@ pub mod history;
 pub(crate) mod ignored_variables;
 mod jobs;
 pub(crate) mod make;
+mod other_places;
 pub(crate) mod overview;
 mod paths;
 mod pipeline;
@@ -35,6 +37,7 @@ mod record;
 mod set_aside;
 mod settle;
 mod stops;
+pub(crate) mod stored_inputs;
 mod tasks;
 #[cfg(test)]
 mod tests;

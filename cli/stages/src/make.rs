@@ -121,7 +121,9 @@ pub fn main(arguments: MakeArguments) -> anyhow::Result<ExitCode> {
             Request::IgnoreVariables { names, is_dry_run } => {
                 folder::ignored_variables::add(names, is_dry_run)
             }
-            Request::Folder(stage) => folder::make::run(*stage).await,
+            Request::Folder(stage) => {
+                folder::make::run(*stage, stored::delivered_inputs::find_problem).await
+            }
             Request::Stored(job, local_folder) => stored::make::run(*job, local_folder).await,
         }
     })?

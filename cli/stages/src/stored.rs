@@ -9,7 +9,7 @@
 //! * `moves`: sets results aside, and brings them back.
 //! * `delivered_inputs`, `remote_cluster` and `origin`: what a plan needs from this machine.
 
-mod delivered_inputs;
+pub(crate) mod delivered_inputs;
 mod dry_run;
 pub(crate) mod make;
 mod moves;

@@ -214,6 +214,9 @@ pub struct StageCommand {
     /// The files of the project that resemble those of an input folder.
     pub look_alikes: BTreeMap<PathBuf, Resemblance>,
     pub variables: BTreeMap<String, Digest>,
+    /// The values of those variables. They may be secrets, which no record must have.
+    #[serde(skip)]
+    pub values: BTreeMap<String, String>,
     /// The variables of `--ignore`, and those that the fingerprint covers.
     pub ignored_variables: BTreeSet<String>,
     /// The user's variables that the tasks do not get.
@@ -372,12 +375,13 @@ fn judge_variables(
         }
     }
 
-    let changed = ChangedVariables::between(
+    let mut changed = ChangedVariables::between(
         &part.variables,
         &command.variables,
         &command.ignored_variables,
         part.blindness.is_none(),
     );
+    changed.follow_values(&command.values);
     changes.add(changed.certain.as_deref().map(Change::of_variable));
     if changed.has_other_path && changes.other.is_none() {
         changes.add(find_other_program(part, surroundings, command, files));

@@ -7,6 +7,8 @@ use lote_reads::journal::{Event, Lister, Route, Sighting, SizeAndTime, Usage};
 use lote_reads::python_packages;
 use lote_reads::words::{self, Edges};
 use lote_shared::snapshots::index::split;
+use lote_sweeps::name_patterns;
+use lote_types::model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What is known about a job's attempts apart from their journals.
@@ -17,8 +19,11 @@ pub struct JobContext<'a> {
     /// See [`PendingJob::is_remote`](super::record::PendingJob::is_remote).
     pub is_remote: bool,
     pub sent_folders: &'a [FilePath],
-    /// Gives the patterns that a line's own shell may expand; none if it may look for any name.
-    pub find_patterns: &'a dyn Fn(&str) -> Vec<String>,
+    pub submitted: Timestamp,
+    /// Where the folder is today, if it has been moved since then.
+    pub moved_to: Option<FilePath>,
+    /// Gives the values of the user's variables that a line names.
+    pub find_values: &'a dyn Fn(&str) -> Vec<String>,
 }
 
 #[derive(Default)]
@@ -31,6 +36,10 @@ pub struct Attempt {
     /// Those of `touched` that are in temporary or hidden folders, and no results.
     pub caches: BTreeSet<FilePath>,
     pub logs: Vec<FilePath>,
+    /// Those of `caches` and `logs` that a later stage may take for its inputs.
+    pub by_products: BTreeSet<FilePath>,
+    /// The files that it has only read, apart from caches.
+    pub inputs: Vec<FilePath>,
     /// Why the journal is incomplete.
     pub blindness: Option<String>,
 }
@@ -44,6 +53,14 @@ pub struct PathUse {
     /// `None` if the task was killed, or has not written the path.
     after: Option<Sighting>,
     route: Route,
+    /// Whether the task had listed the path's folder before it first wrote the path.
+    pub was_listed_before_write: bool,
+}
+
+/// A task's line, with the values of the variables that it names.
+struct Line<'a> {
+    text: &'a str,
+    values: Vec<String>,
 }
 
 /// The events of one attempt, grouped by path.
@@ -62,6 +79,7 @@ struct Journal {
 impl Attempt {
     /// `former` are the task's earlier runs.
     pub fn read(events: Vec<Event>, line: &str, former: &[Run], job: &JobContext<'_>) -> Attempt {
+        let line = &Line { text: line, values: (job.find_values)(line) };
         let mut journal = Journal::group(events, job);
         let mut attempt = Attempt {
             reads: std::mem::take(&mut journal.reads),
@@ -88,8 +106,12 @@ impl Attempt {
                 && !usage.route.is_from_folder
                 && !parents(path).any(|parent| own_folders.contains(parent));
             let was_written = former.iter().any(|run| run.written.contains_key(path));
-            attempt.add_use(path, usage, is_cache, was_written, job.files);
+            attempt.add_use(path, usage, is_cache, was_written, job);
         }
+
+        // The hidden folders of the home folder have only the state of programs.
+        let caches = attempt.caches.iter().filter(|path| journal.below_home(path).is_none());
+        attempt.by_products = caches.chain(&attempt.logs).cloned().collect();
 
         attempt.uses = journal.uses;
         attempt.exempt_cleared_folders();
@@ -99,7 +121,7 @@ impl Attempt {
         attempt
     }
 
-    fn add_listings(&mut self, journal: &Journal, line: &str, job: &JobContext<'_>) {
+    fn add_listings(&mut self, journal: &Journal, line: &Line<'_>, job: &JobContext<'_>) {
         let is_module = |path: &&FilePath| path.ends_with(b".py");
         let code_folders: BTreeSet<&[u8]> =
             journal.uses.keys().filter(is_module).map(|path| split(path).0).collect();
@@ -110,10 +132,7 @@ impl Attempt {
 
         for (folder, (names, lister, route)) in &journal.listings {
             let is_comparable = journal.is_from_this_machine || job.shares(folder, *route);
-            // Other programs keep adding names to these.
-            let is_volatile = journal.temporary_folders.contains(folder)
-                || (journal.is_in_user_cache(folder) && !route.is_from_folder);
-            if !is_comparable || is_volatile {
+            if !is_comparable {
                 continue;
             }
 
@@ -126,12 +145,20 @@ impl Attempt {
                 Lister::PythonImport if has_code => ListingPurpose::PythonImport,
                 Lister::Shell => {
                     // Without a match, the pattern may have come from a file or a command.
-                    let patterns = ListingPurpose::Patterns((job.find_patterns)(line));
+                    let patterns =
+                        ListingPurpose::Patterns(name_patterns::find(line.text, &line.values));
                     let has_match = names.iter().any(|name| patterns.counts(name));
                     if has_match { patterns } else { ListingPurpose::Any }
                 }
                 _ => ListingPurpose::Any,
             };
+
+            // Other programs keep adding names to these, which the line's patterns do not match.
+            let is_volatile = journal.temporary_folders.contains(folder)
+                || (journal.is_in_user_cache(folder) && !route.is_from_folder);
+            if is_volatile && !matches!(purpose, ListingPurpose::Patterns(_)) {
+                continue;
+            }
 
             let names = names.iter().filter(|name| purpose.counts(name)).cloned().collect();
             self.reads.listings.insert(folder.clone(), Listing { names, purpose });
@@ -144,8 +171,9 @@ impl Attempt {
         usage: &PathUse,
         is_cache: bool,
         was_written_by_task: bool,
-        files: &dyn FolderFiles,
+        job: &JobContext<'_>,
     ) {
+        let files = job.files;
         let PathUse { usages, before, .. } = usage;
         if path.ends_with(b".log") && usage.only_appends() {
             self.touched.insert(path.clone());
@@ -164,7 +192,10 @@ impl Attempt {
             // Programs probe their caches for names, and fill them at any time.
             let is_probe = is_cache && is_outside(path) && *before == Sighting::Folder;
             if !is_probe {
-                self.reads.files.insert(path.clone(), files.content_at(path, before));
+                self.reads.files.insert(path.clone(), job.content_as_read(path, before));
+            }
+            if !is_cache && usage.reads() {
+                self.inputs.push(path.clone());
             }
             return;
         }
@@ -249,7 +280,50 @@ impl Attempt {
     }
 }
 
+/// The paths that an attempt which still runs has begun to write, apart from programs' caches
+/// outside the folder.
+pub fn written_so_far(events: Vec<Event>, line: &str, job: &JobContext<'_>) -> Vec<FilePath> {
+    let line = &Line { text: line, values: (job.find_values)(line) };
+    let journal = Journal::group(events, job);
+
+    let is_result = |(path, usage): &(&FilePath, &PathUse)| {
+        let is_shared = journal.is_from_this_machine || job.shares(path, usage.route);
+        let is_cache =
+            is_outside(path) && !usage.route.is_from_folder && journal.is_cache(path, false, line);
+        usage.before_write.is_some() && is_shared && !is_cache
+    };
+    journal.uses.iter().filter(is_result).map(|(path, _)| path.clone()).collect()
+}
+
 impl JobContext<'_> {
+    /// Like [`FolderFiles::content_at`]. An input may have been replaced since the submission by
+    /// one of the same size and time, as the files of an archive have.
+    fn content_as_read(&self, path: &[u8], sighting: &Sighting) -> Content {
+        if let Sighting::File(seen) = sighting
+            && seen.hash.is_none()
+            && let Some(today) = self.files.inode(path)
+            && today.number != seen.inode
+            && today.changed > self.submitted
+        {
+            return Content::Unknown;
+        }
+        self.files.content_at(path, sighting)
+    }
+
+    /// An observer knows the folder by its path at the task's start. After a move, it takes the
+    /// folder's files for outside ones, and finds nothing left under their former paths.
+    fn follow_move(&self, mut event: Event) -> Option<Event> {
+        let Some(root) = &self.moved_to else { return Some(event) };
+        match &mut event {
+            Event::Left { .. } => return None,
+            Event::Used { path, .. } | Event::Listed { path, .. } if is_within(path, root) => {
+                *path = path.get(root.len() + 1..).unwrap_or_default().to_vec();
+            }
+            _ => {}
+        }
+        Some(event)
+    }
+
     /// Whether a path means the same file on another machine.
     fn shares(&self, path: &[u8], route: Route) -> bool {
         !is_outside(path) || route.is_on_network || self.is_sent(path)
@@ -273,7 +347,7 @@ impl Journal {
             journal.blindness = Some("its journal is incomplete".to_owned());
         }
 
-        for event in events {
+        for event in events.into_iter().filter_map(|event| job.follow_move(event)) {
             match event {
                 Event::Used { path, .. } | Event::Listed { path, .. } | Event::Library(path)
                     if !job.may_name(&path) => {}
@@ -284,13 +358,16 @@ impl Journal {
                     journal.temporary_folders = temporary_folders;
                 }
                 Event::Used { path, usage, before, route } => {
+                    let is_listed = journal.listings.contains_key(split(&path).0);
                     let known = journal.uses.entry(path).or_insert_with(|| PathUse {
                         usages: Vec::new(),
                         before: before.clone(),
                         before_write: None,
                         after: None,
                         route,
+                        was_listed_before_write: false,
                     });
+                    known.was_listed_before_write |= is_listed && known.before_write.is_none();
                     known.add(usage, before, route);
                 }
                 Event::Listed { path, names, lister, route } => {
@@ -324,11 +401,8 @@ impl Journal {
     }
 
     /// Whether a path is in a temporary or hidden folder that the line does not name.
-    fn is_cache(&self, path: &[u8], is_folder: bool, line: &str) -> bool {
-        let is_named = |text: &[u8]| {
-            str::from_utf8(text)
-                .is_ok_and(|it| words::find(line.as_bytes(), &[it], Edges::Part).is_some())
-        };
+    fn is_cache(&self, path: &[u8], is_folder: bool, line: &Line<'_>) -> bool {
+        let is_named = |part: &[u8]| line.names(path, part);
 
         let below = if is_outside(path) { self.below_home(path) } else { Some(path) };
         let Some(below) = below else {
@@ -341,6 +415,18 @@ impl Journal {
         let folders = if is_folder || is_outside(path) { below } else { split(below).0 };
         let hidden = folders.split(|byte| *byte == b'/').find(|name| name.starts_with(b"."));
         hidden.is_some_and(|name| !is_named(name))
+    }
+}
+
+impl Line<'_> {
+    /// Whether the line has this part of a path, or a variable that leads to the path has it.
+    fn names(&self, path: &[u8], part: &[u8]) -> bool {
+        let Ok(part) = str::from_utf8(part) else { return false };
+        let leads_there = |value: &&str| is_within(path, value.trim_end_matches('/').as_bytes());
+        let folders = self.values.iter().map(String::as_str).filter(leads_there);
+
+        let mut texts = folders.chain([self.text]);
+        texts.any(|text| words::find(text.as_bytes(), &[part], Edges::Part).is_some())
     }
 }
 

@@ -1,6 +1,6 @@
 //! The files of this machine, as the rules of a folder see them. Blocking.
 
-use super::files::{FolderFiles, shorten_hash};
+use super::files::{FolderFiles, Inode, shorten_hash};
 use super::paths::FilePath;
 use super::record::Content;
 use crate::disk_files::{DiskFiles, hash_file};
@@ -11,17 +11,27 @@ use lote_reads::disk::{self, HASHED_BYTES_MAX, SharedFolders};
 use lote_reads::journal::{RECORD_FOLDER, SizeAndTime};
 use lote_reads::list::FileContent;
 use lote_shared::snapshots::index::{as_path, modified_ns};
+use lote_types::model::Timestamp;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
+use std::fs::Metadata;
 use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// It looks at each path once. Relative paths begin at the current folder.
 pub struct DiskFolder {
     hashes: RefCell<HashCache<FileContent>>,
-    states: RefCell<HashMap<FilePath, (Content, Option<SizeAndTime>)>>,
+    states: RefCell<HashMap<FilePath, PathState>>,
     shared_folders: RefCell<SharedFolders>,
     listings: RefCell<HashMap<FilePath, Vec<Vec<u8>>>>,
+}
+
+#[derive(Clone)]
+struct PathState {
+    content: Content,
+    size_and_time: Option<SizeAndTime>,
+    inode: Option<Inode>,
 }
 
 impl DiskFolder {
@@ -52,7 +62,7 @@ impl DiskFolder {
         self.listings.get_mut().clear();
     }
 
-    fn state(&self, path: &[u8]) -> (Content, Option<SizeAndTime>) {
+    fn state(&self, path: &[u8]) -> PathState {
         if let Some(known) = self.states.borrow().get(path) {
             return known.clone();
         }
@@ -62,41 +72,58 @@ impl DiskFolder {
         state
     }
 
-    fn look(&self, path: &Path) -> (Content, Option<SizeAndTime>) {
+    fn look(&self, path: &Path) -> PathState {
         let Ok(metadata) = self.shared_folders.borrow_mut().metadata(path) else {
-            return (Content::Missing, None);
+            return PathState { content: Content::Missing, size_and_time: None, inode: None };
         };
+
+        let changed_ms = metadata.ctime() * 1_000 + metadata.ctime_nsec() / 1_000_000;
+        let changed = Timestamp(changed_ms.try_into().unwrap_or_default());
+        PathState {
+            content: self.read_content(path, &metadata),
+            size_and_time: metadata.is_file().then(|| size_and_time(&metadata)),
+            inode: Some(Inode { number: metadata.ino(), changed }),
+        }
+    }
+
+    fn read_content(&self, path: &Path, metadata: &Metadata) -> Content {
         if metadata.is_dir() {
-            return (Content::Folder, None);
+            return Content::Folder;
         }
         if !metadata.is_file() {
             // The observer reports no special files, so they count as missing.
             let to_link = |target: PathBuf| Content::Link(target.into_os_string().into_vec());
-            return (path.read_link().map_or(Content::Missing, to_link), None);
+            return path.read_link().map_or(Content::Missing, to_link);
+        }
+        if metadata.len() > HASHED_BYTES_MAX {
+            return Content::Unhashed(size_and_time(metadata));
         }
 
-        let file = SizeAndTime { bytes: metadata.len(), modified_ns: modified_ns(&metadata) };
-        if file.bytes > HASHED_BYTES_MAX {
-            return (Content::Unhashed(file), Some(file));
-        }
-        let read = || hash_file(path, &metadata);
-        let content = match self.hashes.borrow_mut().get_or_read(path, &metadata, read) {
+        let read = || hash_file(path, metadata);
+        match self.hashes.borrow_mut().get_or_read(path, metadata, read) {
             Ok(FileContent { hash, is_program }) => {
                 Content::File { hash: shorten_hash(hash), is_program }
             }
-            Err(_) => Content::Unhashed(file),
-        };
-        (content, Some(file))
+            Err(_) => Content::Unhashed(size_and_time(metadata)),
+        }
     }
+}
+
+fn size_and_time(metadata: &Metadata) -> SizeAndTime {
+    SizeAndTime { bytes: metadata.len(), modified_ns: modified_ns(metadata) }
 }
 
 impl FolderFiles for DiskFolder {
     fn content(&self, path: &[u8]) -> Content {
-        self.state(path).0
+        self.state(path).content
     }
 
     fn size_and_time(&self, path: &[u8]) -> Option<SizeAndTime> {
-        self.state(path).1
+        self.state(path).size_and_time
+    }
+
+    fn inode(&self, path: &[u8]) -> Option<Inode> {
+        self.state(path).inode
     }
 
     fn list(&self, folder: &[u8]) -> Vec<Vec<u8>> {

@@ -3,7 +3,16 @@
 use super::record::Content;
 use crate::local_selection::LocalSelection;
 use lote_reads::journal::{Sighting, SizeAndTime};
+use lote_types::model::Timestamp;
 use std::collections::BTreeSet;
+
+/// What the file system notes about a path, and no program can preserve.
+#[derive(Debug, Clone, Copy)]
+pub struct Inode {
+    pub number: u64,
+    /// The last change of its content, its name or its metadata.
+    pub changed: Timestamp,
+}
 
 /// A path may have another state only after [`FolderFiles::forget`].
 pub trait FolderFiles {
@@ -11,6 +20,8 @@ pub trait FolderFiles {
 
     /// Returns `None` unless the path is a file.
     fn size_and_time(&self, path: &[u8]) -> Option<SizeAndTime>;
+
+    fn inode(&self, path: &[u8]) -> Option<Inode>;
 
     /// The names in a folder; none if it cannot be listed.
     fn list(&self, folder: &[u8]) -> Vec<Vec<u8>>;

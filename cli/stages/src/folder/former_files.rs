@@ -136,7 +136,8 @@ impl<'a> Succession<'a> {
         let Some(usage) = self.attempt.uses.get(path) else { return false };
         let existed = usage.before.size_and_time().is_some();
         // In `wc *.txt > all.txt`, only a former `all.txt` is among the arguments.
-        let is_own_argument = usage.reads() && self.is_matched_by_shell(path);
+        let is_own_argument =
+            usage.reads() && usage.was_listed_before_write && self.is_matched_by_shell(path);
         new.kind == WriteKind::Amended
             || (existed && (usage.reads_former_content() || is_own_argument))
     }

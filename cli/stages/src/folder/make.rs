@@ -3,11 +3,11 @@
 
 use super::files::FolderFiles;
 use super::jobs::{self, Waited};
-use super::paths::{FilePath, display, is_outside};
+use super::paths::{FilePath, display};
 use super::plan::{Planner, Reason};
-use super::record::{Outcome, PendingJob, Task, TaskValues};
+use super::record::{Outcome, PendingJob, Run, Task, TaskValues, WriteKind, Written};
 use super::set_aside::{self, Moves};
-use super::settle::{JobEnd, update_sources};
+use super::settle::{JobEnd, is_installed, update_sources};
 use super::stops::{self, Stop};
 use super::tasks::StageTasks;
 use super::workspace::{JobJournals, Workspace};
@@ -15,18 +15,24 @@ use crate::shell_line::SKIPS_NOTHING;
 use anyhow::Context;
 use lote_api::job_status::failure_kinds::FailureKind;
 use lote_client::common_options::{client, print_json_value};
+use lote_client::local_cluster::data_dir;
 use lote_jobs::follow::progress::{EndedJob, INTERRUPTED_EXIT_CODE};
 use lote_jobs::submit::dry_run::print_commands;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_jobs::submit::submitter::submit_tasks;
 use lote_jobs::submit::{LocalJob, job_id_from_name};
-use lote_reads::journal::Event;
+use lote_shared::clock;
 use lote_terminal::note;
 use lote_terminal::output::{OutputFormat, one_line};
+use lote_types::model::Timestamp;
 use serde_json::json;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
+
+/// A task that brings its machine down must not do so for ever.
+const RESTARTS_MAX: u32 = 10;
 
 /// The tasks that have to run.
 type Plan = BTreeMap<TaskValues, Reason>;
@@ -47,11 +53,28 @@ struct Making {
     tasks: StageTasks,
     /// The tasks that this command has submitted.
     submitted: BTreeSet<TaskValues>,
+    /// How often it has submitted a task again.
+    restarts: BTreeMap<TaskValues, u32>,
     /// The id of its last job.
     job: Option<String>,
+    began: Timestamp,
 }
 
-pub(crate) async fn run(stage: FolderStage) -> anyhow::Result<ExitCode> {
+/// A job of the stage that has ended.
+struct JobOutcome {
+    /// The record, with the job's runs.
+    workspace: Workspace,
+    ended: EndedJob,
+    /// See [`JobEnd::interrupted`].
+    interrupted: Vec<TaskValues>,
+}
+
+/// `check_stored_jobs` gets the files that the stage has read, and says why a stored job that has
+/// delivered some of them is not current.
+pub(crate) async fn run(
+    stage: FolderStage,
+    check_stored_jobs: impl AsyncFn(&LocalJob, &BTreeSet<String>) -> anyhow::Result<Option<String>>,
+) -> anyhow::Result<ExitCode> {
     if stage.job.settings.dry_run {
         return preview(stage).await;
     }
@@ -61,10 +84,12 @@ pub(crate) async fn run(stage: FolderStage) -> anyhow::Result<ExitCode> {
     let Some(mut workspace) = workspace else { return Ok(interrupted) };
     let tasks = StageTasks::read(&mut workspace, &stage.name, &stage.job)?;
 
-    let mut making = Making { stage, tasks, submitted: BTreeSet::new(), job: None };
+    let mut making = Making::new(stage, tasks);
     let stop = match making.make(workspace).await {
-        Ok(true) => None,
-        Ok(false) => return Ok(interrupted),
+        Ok(Some(read)) => {
+            check_stored_jobs(&making.stage.job, &read).await?.map(Stop::EarlierStoredJob)
+        }
+        Ok(None) => return Ok(interrupted),
         Err(error) => Some(error.downcast::<Stop>()?),
     };
     making.report(stop)
@@ -74,7 +99,7 @@ async fn preview(stage: FolderStage) -> anyhow::Result<ExitCode> {
     let mut workspace = Workspace::open()?;
     jobs::settle_ended_jobs(&mut workspace).await?;
     let tasks = StageTasks::read(&mut workspace, &stage.name, &stage.job)?;
-    let making = Making { stage, tasks, submitted: BTreeSet::new(), job: None };
+    let making = Making::new(stage, tasks);
     let FolderStage { name, job, is_fresh, .. } = &making.stage;
 
     let plan = making.plan(&workspace);
@@ -90,7 +115,7 @@ async fn preview(stage: FolderStage) -> anyhow::Result<ExitCode> {
         Moves::find(&pipeline, &making.prunable_runs(&workspace), false).print_preview();
     }
     if *is_fresh {
-        Moves::find(&pipeline, &making.runs_of(&workspace, plan.keys()), true).print_preview();
+        Moves::find(&pipeline, &making.runs_to_refresh(&workspace, &plan), true).print_preview();
     } else if let Err(stop) = making.check_before_run(&workspace, &plan) {
         note!("warning: the stage would stop, because {stop}");
     }
@@ -103,15 +128,27 @@ async fn preview(stage: FolderStage) -> anyhow::Result<ExitCode> {
 }
 
 impl Making {
-    /// Returns `false` after Ctrl-C. The error is a [`Stop`] if the results are not current.
-    async fn make(&mut self, mut workspace: Workspace) -> anyhow::Result<bool> {
+    fn new(stage: FolderStage, tasks: StageTasks) -> Making {
+        Making {
+            stage,
+            tasks,
+            submitted: BTreeSet::new(),
+            restarts: BTreeMap::new(),
+            job: None,
+            began: clock::wall(),
+        }
+    }
+
+    /// Returns the data that the stage has read, or `None` after Ctrl-C. The error is a [`Stop`] if
+    /// the results are not current.
+    async fn make(&mut self, mut workspace: Workspace) -> anyhow::Result<Option<BTreeSet<String>>> {
         self.prune_if_asked(&mut workspace)?;
 
         // A task may make another one of its stage outdated.
         loop {
             let plan = self.plan(&workspace);
             if self.stage.is_fresh {
-                let runs = self.runs_of(&workspace, plan.keys());
+                let runs = self.runs_to_refresh(&workspace, &plan);
                 let moves = Moves::find(&workspace.pipeline(), &runs, true);
                 // The other writers of a shared file then have to run too.
                 if !moves.perform(&mut workspace)?.is_empty() {
@@ -128,12 +165,14 @@ impl Making {
                 break;
             }
 
-            let Some((settled, ended)) = self.run_job(workspace, &plan).await? else {
-                return Ok(false);
-            };
+            let Some(outcome) = self.run_job(workspace, &plan).await? else { return Ok(None) };
+            let JobOutcome { workspace: settled, ended, interrupted } = outcome;
             workspace = settled;
-            if !ended.has_succeeded() {
-                self.skip_failed_tasks(&mut workspace, &plan, &ended)?;
+            if !self.restart_interrupted_tasks(&ended, &interrupted) {
+                self.finish_job(&mut workspace, &plan, &ended).await?;
+            }
+            if self.stage.is_fresh {
+                self.repeat_users_of_former_files(&workspace, &plan);
             }
         }
 
@@ -141,7 +180,43 @@ impl Making {
         update_sources(&mut workspace.record, &self.stage.name, &workspace.files);
         workspace.save()?;
         self.check_after_run(&workspace)?;
-        Ok(true)
+
+        let data = workspace.record.stages[&self.stage.name].counted_reads().into_iter();
+        let data = data.filter(|path| !is_installed(path));
+        Ok(Some(data.filter_map(|path| String::from_utf8(path.clone()).ok()).collect()))
+    }
+
+    /// The cluster does not restart a stage's tasks by itself, because they have to pass `--fresh`
+    /// and the checks before a run. Returns whether these were the job's only failures.
+    fn restart_interrupted_tasks(&mut self, ended: &EndedJob, interrupted: &[TaskValues]) -> bool {
+        let are_only_failures =
+            !interrupted.is_empty() && interrupted.len() as u64 == ended.unsuccessful_count();
+        if !are_only_failures || !interrupted.iter().all(|task| self.restart(task, RESTARTS_MAX)) {
+            return false;
+        }
+
+        note!("{}: {} of its tasks were interrupted", self.stage.name, interrupted.len());
+        true
+    }
+
+    /// Lets the next plan have a submitted task, unless that has happened `limit` times.
+    fn restart(&mut self, values: &TaskValues, limit: u32) -> bool {
+        let count = self.restarts.entry(values.clone()).or_default();
+        *count += 1;
+        *count <= limit && self.submitted.remove(values)
+    }
+
+    async fn finish_job(
+        &self,
+        workspace: &mut Workspace,
+        plan: &Plan,
+        ended: &EndedJob,
+    ) -> anyhow::Result<()> {
+        let common = &self.stage.job.common;
+        if let Some(job) = self.job.as_ref().filter(|_| common.output == OutputFormat::Text) {
+            ended.print(&client(common)?, job).await;
+        }
+        if ended.has_succeeded() { Ok(()) } else { self.skip_failed_tasks(workspace, plan, ended) }
     }
 
     /// The tasks that have to run, apart from those that this command has submitted.
@@ -157,6 +232,19 @@ impl Making {
             |reason: &Reason| matches!(reason, Reason::UsedFormer(_)) && !self.stage.is_fresh;
         plan.retain(|values, reason| !self.submitted.contains(values) && !is_futile(reason));
         plan
+    }
+
+    /// Only its run shows that a new task resumes from the files of one that is gone. `--fresh`
+    /// then sets those aside, and runs the task once more.
+    fn repeat_users_of_former_files(&mut self, workspace: &Workspace, plan: &Plan) {
+        let stage = &workspace.record.stages[&self.stage.name];
+        for values in plan.keys() {
+            let run = stage.tasks.get(values).and_then(Task::selected_run);
+            let has_used = run.is_some_and(|run| stage.used_former_files(run).next().is_some());
+            if has_used {
+                self.restart(values, 1);
+            }
+        }
     }
 
     fn find_outdated_tasks(&self, workspace: &Workspace) -> Plan {
@@ -204,6 +292,18 @@ impl Making {
         runs.map(|run| run.serial).collect()
     }
 
+    /// The runs whose files `--fresh` sets aside. One that has consumed an input, as `gzip` or `mv`
+    /// do, keeps them until that input is back, because they have its only copy.
+    fn runs_to_refresh(&self, workspace: &Workspace, plan: &Plan) -> BTreeSet<u64> {
+        let is_still_changed = |(path, written): (&FilePath, &Written)| {
+            written.kind == WriteKind::Edited && workspace.files.content(path) == written.left
+        };
+        let has_only_copy = |run: &Run| run.has_consumed_input && run.files().any(is_still_changed);
+
+        let runs = self.recorded_tasks(workspace, plan.keys()).into_iter().flat_map(|it| &it.runs);
+        runs.filter(|run| !has_only_copy(run)).map(|run| run.serial).collect()
+    }
+
     fn prunable_runs(&self, workspace: &Workspace) -> BTreeSet<u64> {
         workspace.record.stages[&self.stage.name].prunable_runs().collect()
     }
@@ -226,12 +326,12 @@ impl Making {
         stops::check_before_run(pipeline.called(&self.stage.name), &tasks)
     }
 
-    /// Runs the planned tasks, and returns the record with their runs; `None` after Ctrl-C.
+    /// Runs the planned tasks. Returns `None` after Ctrl-C.
     async fn run_job(
         &mut self,
         mut workspace: Workspace,
         plan: &Plan,
-    ) -> anyhow::Result<Option<(Workspace, EndedJob)>> {
+    ) -> anyhow::Result<Option<JobOutcome>> {
         let client = client(&self.stage.job.common)?;
         let (task_set, tasks) =
             self.tasks.subset(|values| plan.contains_key(values)).context("there is no task")?;
@@ -274,11 +374,9 @@ impl Making {
         };
         self.tasks.assign_to(workspace.record.stage_mut(name));
 
-        let ended = ended?;
-        if job.common.output == OutputFormat::Text {
-            ended.print(&client, &pending.id).await;
-        }
-        Ok(Some((workspace, ended)))
+        let interrupted = pending.tasks.into_iter().filter(|it| end.interrupted.contains(&it.id));
+        let interrupted = interrupted.map(|task| task.values).collect();
+        Ok(Some(JobOutcome { workspace, ended: ended?, interrupted }))
     }
 
     fn describe_job(&self, workspace: &Workspace, plan: &Plan) -> anyhow::Result<PendingJob> {
@@ -290,7 +388,7 @@ impl Making {
         let mut continued_runs = BTreeSet::new();
         for task in self.recorded_tasks(workspace, plan.keys()) {
             for run in task.runs.iter().filter(|run| Some(run.command) == task.command) {
-                if view.used_former_files(run).next().is_none()
+                if view.stage.used_former_files(run).next().is_none()
                     && planner.judge_inputs(run).is_none()
                 {
                     continued_runs.insert(run.serial);
@@ -298,7 +396,10 @@ impl Making {
             }
         }
 
-        let data_dir = std::path::absolute(&job.common.data_dir)?;
+        // Without a folder of its own, the default name makes a client use the user's sign-in.
+        let typed = &job.common.data_dir;
+        let has_folder = !data_dir::is_unavailable(typed);
+        let data_dir = if has_folder { std::path::absolute(typed)? } else { typed.clone() };
         let sent_folders =
             job.snapshot.extra_folders().into_iter().flat_map(|it| it.canonicalize());
         Ok(PendingJob {
@@ -310,6 +411,9 @@ impl Making {
             continued_runs,
             is_remote: job.remote.choice(None).is_some(),
             sent_folders: sent_folders.map(|it| it.into_os_string().into_vec()).collect(),
+            submitted: clock::wall(),
+            last_serial: workspace.record.last_serial,
+            folder_inode: workspace.folder_inode(),
         })
     }
 
@@ -330,6 +434,14 @@ impl Making {
         let job = self.job.clone().unwrap_or_default();
         if failed.iter().filter_map(latest_run).any(|run| run.has_met_former_files) {
             return Err(Stop::FailedOverFormerFiles { count, job }.into());
+        }
+
+        // Setting the files of such a task aside would take the only copy of the user's data.
+        let has_consumed_input =
+            failed.iter().filter_map(latest_run).any(|it| it.has_consumed_input);
+        if self.stage.skips_failed && has_consumed_input {
+            note!("--skip-failed skips no task that has removed or rewritten one of your files");
+            return Err(Stop::Failed { count, job }.into());
         }
 
         let is_skippable = ended.has_only_failures(|row| row.kind() == FailureKind::ExitCode);
@@ -354,7 +466,8 @@ impl Making {
         let view = pipeline.called(name);
         self.print_remarks(workspace);
 
-        check_running_stages(workspace, name)?;
+        let read = LazyCell::new(|| view.stage.counted_reads());
+        jobs::check_running_stages(workspace, |path| read.contains(path))?;
         stops::check_after_run(view, &self.stage.job.as_is)?;
         if self.submitted.is_empty() {
             return Ok(());
@@ -365,7 +478,11 @@ impl Making {
         let is_expected = |values: &TaskValues, reason: &Reason| {
             *reason == Reason::Unobserved || view.stage.tasks[values].is_skipped
         };
+        let was_there = |path: &[u8]| {
+            workspace.files.inode(path).is_some_and(|inode| inode.changed <= self.began)
+        };
         match outdated.find(|(values, reason)| !is_expected(values, reason)) {
+            Some((_, Reason::Appeared(path))) if was_there(&path) => Err(Stop::Lacked(path).into()),
             Some((_, reason)) => Err(Stop::ChangedDuringRun(reason).into()),
             None => Ok(()),
         }
@@ -430,31 +547,4 @@ impl Making {
         note!("the stage `{name}` is not current: {stop}");
         Ok(ExitCode::FAILURE)
     }
-}
-
-/// The record does not know yet what the tasks of other stages are writing, but their journals do.
-fn check_running_stages(workspace: &Workspace, name: &str) -> anyhow::Result<()> {
-    let stage = &workspace.record.stages[name];
-    for (other, job) in
-        workspace.record.stages.iter().filter_map(|(it, stage)| Some((it, stage.job.as_ref()?)))
-    {
-        let parts = stage.reads_of_all(stage.selected_runs());
-        let read: BTreeSet<&FilePath> = parts.iter().flat_map(|reads| reads.read_files()).collect();
-        let journals = JobJournals::find(&job.journal)?;
-
-        for task in &job.tasks {
-            for event in journals.read(&task.id)?.into_iter().flatten() {
-                if let Event::Used { path, usage, .. } = event
-                    && usage.is_write()
-                    && read.contains(&path)
-                    && !is_outside(&path)
-                    && !stage.is_ignored(&path)
-                    && workspace.files.content(&path).is_file()
-                {
-                    return Err(Stop::StillWritten { path, other: other.clone() }.into());
-                }
-            }
-        }
-    }
-    Ok(())
 }

@@ -4,6 +4,7 @@ use super::jobs;
 use super::pipeline::StageView;
 use super::plan::Planner;
 use super::set_aside::{self, OLD_FOLDER};
+use super::stops;
 use super::workspace::{self, Workspace};
 use anyhow::Context;
 use lote_client::common_options::print_json_value;
@@ -20,11 +21,11 @@ struct StageSummary<'a> {
     name: &'a str,
     tasks: usize,
     to_run: usize,
-    /// Why the first of those has to run.
+    /// Why the first of those has to run, or else why the stage would stop.
     reason: Option<String>,
     /// The stages whose results it reads.
     builds_on: Vec<&'a str>,
-    /// The earlier stages that have tasks to run, after which more of this one may have to.
+    /// The earlier stages that are not current, after which more of this one may have to run.
     waits_for: Vec<&'a str>,
     skipped: usize,
     left_over: usize,
@@ -69,14 +70,15 @@ fn summarize<'a>(view: StageView<'a>, earlier: &[StageSummary<'a>]) -> StageSumm
     let StageView { pipeline, name, stage, .. } = view;
     let reasons = Planner::new(view, None).predict_work();
     let tasks = || stage.tasks.values().filter(|task| task.command.is_some());
-    let busy = earlier.iter().filter(|it| it.to_run > 0 && pipeline.builds_on(name, it.name));
+    let find_stop = || stops::check_results(view, &|_| false).err().map(|stop| stop.to_string());
+    let busy = earlier.iter().filter(|it| it.reason.is_some() && pipeline.builds_on(name, it.name));
     let sources = stage.sources.iter().filter(|it| pipeline.record.stages.contains_key(*it));
 
     StageSummary {
         name,
         tasks: tasks().count(),
         to_run: reasons.len(),
-        reason: reasons.first().map(ToString::to_string),
+        reason: reasons.first().map(ToString::to_string).or_else(find_stop),
         builds_on: sources.map(String::as_str).collect(),
         waits_for: busy.map(|it| it.name).collect(),
         skipped: tasks().filter(|task| task.is_skipped).count(),

@@ -99,6 +99,14 @@ impl<'a> Pipeline<'a> {
         writers.iter().find(|writer| writer.written.left == today).copied()
     }
 
+    /// Like [`Pipeline::owner`], but a result that was edited or damaged still belongs to the run
+    /// that has made it.
+    pub fn origin(&self, path: &[u8]) -> Option<Writer<'a>> {
+        let is_maker = |writer: &&Writer<'_>| writer.written.kind == WriteKind::Made;
+        let maker = || self.writers(path).iter().find(is_maker).copied();
+        self.owner(path).or_else(|| maker().filter(|_| self.files.content(path).is_file()))
+    }
+
     pub fn upstream(&self, name: &str) -> impl Iterator<Item = &'a str> {
         self.upstream.get(name).into_iter().flatten().copied()
     }
@@ -176,7 +184,11 @@ impl<'a> StageView<'a> {
     pub fn find_sources(&self) -> BTreeSet<String> {
         let parts = self.stage.reads_of_all(self.stage.selected_runs());
         let read = parts.iter().flat_map(|reads| reads.read_files());
-        let owners = read.filter_map(|path| self.pipeline.owner(path)).map(|owner| owner.stage);
+        let find_writer = |path: &FilePath| match self.pipeline.owner(path) {
+            None if !self.stage.is_ignored(path) => self.pipeline.origin(path),
+            owner => owner,
+        };
+        let owners = read.filter_map(find_writer).map(|owner| owner.stage);
         let changed = self.stage.selected_runs().flat_map(|run| run.changed_stages.keys());
 
         let names: BTreeSet<&str> = owners.chain(changed.map(String::as_str)).collect();

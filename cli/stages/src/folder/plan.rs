@@ -2,6 +2,7 @@
 //!
 //! A task is current if all that it has read and written is as it left it.
 
+use super::other_places::FormerPlace;
 use super::paths::{FilePath, display, is_outside, join};
 use super::pipeline::StageView;
 use super::record::{
@@ -31,6 +32,8 @@ pub enum Reason {
     Appeared(FilePath),
     Gone(FilePath),
     ResultChanged(FilePath),
+    /// The folder was copied or moved, so the task may now use this other file.
+    OtherPlace(FilePath),
     /// A variable, and the file that has its name.
     Variable(String, Option<FilePath>),
     /// `PATH` finds another program of this name.
@@ -43,6 +46,8 @@ pub enum Reason {
 #[derive(Debug, Default)]
 pub struct Environment {
     pub variables: Variables,
+    /// The values of those variables.
+    pub values: BTreeMap<String, String>,
     /// The variables of `--ignore`.
     pub ignored_variables: BTreeSet<String>,
     pub search_path: String,
@@ -53,7 +58,9 @@ pub struct Planner<'a> {
     view: StageView<'a>,
     /// `None` unless the stage is called.
     environment: Option<&'a Environment>,
-    by_shared_reads: BTreeMap<Digest, Option<Reason>>,
+    /// The key also has the former place of the folder.
+    by_shared_reads: BTreeMap<(Digest, Option<&'a [u8]>), Option<Reason>>,
+    former_places: BTreeMap<&'a [u8], FormerPlace<'a>>,
     by_variables: BTreeMap<Digest, Option<Reason>>,
     imported_modules: BTreeMap<FilePath, bool>,
 }
@@ -64,6 +71,7 @@ impl<'a> Planner<'a> {
             view,
             environment,
             by_shared_reads: BTreeMap::new(),
+            former_places: BTreeMap::new(),
             by_variables: BTreeMap::new(),
             imported_modules: BTreeMap::new(),
         }
@@ -119,24 +127,26 @@ impl<'a> Planner<'a> {
             Outcome::Incomplete => return Some(Reason::Incomplete),
         }
 
-        let first_used = || self.view.used_former_files(run).next().cloned();
+        let first_used = || self.view.stage.used_former_files(run).next().cloned();
         let used = first_used().map(Reason::UsedFormer);
         self.judge_inputs(run).or_else(|| self.judge_results(run)).or(used)
     }
 
     /// Compares only what a run has read.
     pub fn judge_inputs(&mut self, run: &Run) -> Option<Reason> {
-        if let Some(reason) = self.judge_reads(&run.reads) {
+        let former_root = self.view.pipeline.record.former_root(run.serial);
+        if let Some(reason) = self.judge_reads(&run.reads, former_root) {
             return Some(reason);
         }
 
-        for key in &run.shared_reads {
-            if !self.by_shared_reads.contains_key(key) {
-                let reads = self.view.stage.shared_reads.get(key);
-                let reason = reads.and_then(|reads| self.judge_reads(reads));
-                self.by_shared_reads.insert(*key, reason);
+        for digest in &run.shared_reads {
+            let key = (*digest, former_root);
+            if !self.by_shared_reads.contains_key(&key) {
+                let reads = self.view.stage.shared_reads.get(digest);
+                let reason = reads.and_then(|reads| self.judge_reads(reads, former_root));
+                self.by_shared_reads.insert(key, reason);
             }
-            if let Some(reason) = &self.by_shared_reads[key] {
+            if let Some(reason) = &self.by_shared_reads[&key] {
                 return Some(reason.clone());
             }
         }
@@ -147,11 +157,19 @@ impl<'a> Planner<'a> {
         self.by_variables[&run.variables].clone()
     }
 
-    fn judge_reads(&mut self, reads: &Reads) -> Option<Reason> {
+    fn judge_reads(&mut self, reads: &Reads, former_root: Option<&'a [u8]>) -> Option<Reason> {
         let mut files = reads.files.iter();
         let mut listings = reads.listings.iter();
         (files.find_map(|(path, earlier)| self.compare_read(path, earlier)))
             .or_else(|| listings.find_map(|(folder, it)| self.compare_listing(folder, it)))
+            .or_else(|| self.compare_places(reads, former_root?))
+    }
+
+    fn compare_places(&mut self, reads: &Reads, former_root: &'a [u8]) -> Option<Reason> {
+        let values = self.environment.into_iter().flat_map(|it| it.values.values());
+        let place = self.former_places.entry(former_root);
+        let place = place.or_insert_with(|| FormerPlace::new(self.view, former_root, values));
+        place.find_difference(reads).map(Reason::OtherPlace)
     }
 
     fn compare_read(&self, path: &[u8], earlier: &Content) -> Option<Reason> {
@@ -214,6 +232,16 @@ impl<'a> Planner<'a> {
             }
         };
 
+        let needed = &view.pipeline.record.needed_by_products;
+        let is_lost = |path: &&FilePath| {
+            needed.contains(*path)
+                && view.files().content(path) == Content::Missing
+                && !view.stage.is_ignored(path)
+        };
+        if let Some(path) = run.by_products.iter().find(is_lost) {
+            return Some(Reason::Gone(path.clone()));
+        }
+
         let results = run.written.iter().map(|(path, written)| (path, &written.left));
         let (path, _) = results.chain(&run.used).find(|(path, left)| is_changed(path, left))?;
         let is_gone = view.files().content(path) == Content::Missing;
@@ -222,10 +250,11 @@ impl<'a> Planner<'a> {
 
     /// Judges all runs that had these variables at once.
     fn judge_variables(&self, key: Digest) -> Option<Reason> {
-        let Environment { variables, ignored_variables, search_path } = self.environment?;
+        let Environment { variables, values, ignored_variables, search_path } = self.environment?;
         let stage = self.view.stage;
         let earlier = stage.variables.get(&key)?;
-        let changed = ChangedVariables::between(earlier, variables, ignored_variables, true);
+        let mut changed = ChangedVariables::between(earlier, variables, ignored_variables, true);
+        changed.follow_values(values);
         if let Some(name) = changed.certain {
             return Some(Reason::Variable(name, None));
         }
@@ -278,13 +307,6 @@ impl<'a> Planner<'a> {
     }
 }
 
-impl StageView<'_> {
-    /// The files of its task's outdated runs that a run has used, apart from ignored ones.
-    pub fn used_former_files<'r>(&self, run: &'r Run) -> impl Iterator<Item = &'r FilePath> {
-        run.used.keys().filter(|path| !self.stage.is_ignored(path))
-    }
-}
-
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -300,6 +322,9 @@ impl fmt::Display for Reason {
             Reason::Gone(path) => write!(f, "`{}` is gone", display(path)),
             Reason::ResultChanged(path) => {
                 write!(f, "`{}` is not as the task left it", display(path))
+            }
+            Reason::OtherPlace(path) => {
+                write!(f, "the folder was copied or moved, and `{}` differs", display(path))
             }
             Reason::Variable(name, None) => write!(f, "the variable {name} has changed"),
             Reason::Variable(name, Some(file)) => {

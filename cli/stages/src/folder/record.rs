@@ -10,6 +10,7 @@ use lote_reads::comparison::is_by_product_name;
 use lote_reads::journal::{FileSighting, SizeAndTime};
 use lote_shared::file_pattern::matches_path;
 use lote_shared::snapshots::PRIVATE_NAMES;
+use lote_types::model::Timestamp;
 use lote_types::model::files::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +28,14 @@ pub struct Record {
     pub stages: BTreeMap<String, Stage>,
     /// The files that tasks write but that are no results, such as logs to which they only append.
     pub by_products: BTreeSet<FilePath>,
+    /// Those of [`Run::by_products`] that another stage has taken for its inputs.
+    #[serde(default)]
+    pub needed_by_products: BTreeSet<FilePath>,
     /// The last number that a stage or a run has got.
     pub last_serial: u64,
+    /// The folder's absolute paths, each under the first serial that was issued there.
+    #[serde(default)]
+    pub roots: BTreeMap<u64, FilePath>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -97,6 +104,9 @@ pub struct Run {
     /// A key of [`Stage::variables`].
     pub variables: Digest,
     pub written: BTreeMap<FilePath, Written>,
+    /// The logs and the files in temporary and hidden folders that it has left.
+    #[serde(default)]
+    pub by_products: BTreeSet<FilePath>,
 
     /// The files of the task's outdated runs that this one has used, as it has left them.
     pub used: BTreeMap<FilePath, Content>,
@@ -193,7 +203,7 @@ pub enum WriteKind {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct PendingJob {
     pub id: String,
-    /// The data folder of its cluster.
+    /// The data folder of its cluster. It is relative if there was none, as for a signed-in user.
     pub data_dir: String,
     /// Begins the names of its journals.
     pub journal: String,
@@ -206,6 +216,14 @@ pub struct PendingJob {
     pub is_remote: bool,
     /// The folders of `--with`.
     pub sent_folders: Vec<FilePath>,
+    #[serde(default)]
+    pub submitted: Timestamp,
+    /// [`Record::last_serial`] at the submission.
+    #[serde(default)]
+    pub last_serial: u64,
+    /// The inode of the user's folder, which tells a copy from the folder after a move.
+    #[serde(default)]
+    pub folder_inode: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -234,6 +252,24 @@ impl Record {
         self.last_serial
     }
 
+    /// Notes where the folder is today.
+    pub fn set_root(&mut self, root: &[u8]) {
+        if self.root() != root {
+            let serial = self.next_serial();
+            self.roots.insert(serial, root.to_vec());
+        }
+    }
+
+    pub fn root(&self) -> &[u8] {
+        self.roots.values().next_back().map_or(&[], Vec::as_slice)
+    }
+
+    /// Where the folder was when it issued a serial, if it has been copied or moved since.
+    pub fn former_root(&self, serial: u64) -> Option<&[u8]> {
+        let (_, root) = self.roots.range(..=serial).next_back()?;
+        (root != self.root()).then_some(root)
+    }
+
     pub fn stage_mut(&mut self, name: &str) -> &mut Stage {
         if !self.stages.contains_key(name) {
             let stage = Stage { serial: self.next_serial(), ..Stage::default() };
@@ -253,6 +289,11 @@ impl Stage {
 
     pub fn selected_runs(&self) -> impl Iterator<Item = &Run> {
         self.tasks.values().filter_map(Task::selected_run)
+    }
+
+    /// The files of its task's outdated runs that a run has used, apart from ignored ones.
+    pub fn used_former_files<'r>(&self, run: &'r Run) -> impl Iterator<Item = &'r FilePath> {
+        run.used.keys().filter(|path| !self.is_ignored(path))
     }
 
     /// The serials of the runs that `--prune` takes.
@@ -276,6 +317,13 @@ impl Stage {
         }
         parts.extend(keys.into_iter().filter_map(|key| self.shared_reads.get(key)));
         parts
+    }
+
+    /// The files that today's tasks have read, apart from ignored ones.
+    pub fn counted_reads(&self) -> BTreeSet<&FilePath> {
+        let parts = self.reads_of_all(self.selected_runs());
+        let read = parts.into_iter().flat_map(Reads::read_files);
+        read.filter(|path| !self.is_ignored(path)).collect()
     }
 
     /// Drops the runs that are outdated and have no files, and all that only they have needed.

@@ -1,4 +1,4 @@
-//! Renames results to `.lote-make/old/TIME/PATH`. Lote never deletes them there, and never brings
+//! Moves results to `.lote-make/old/TIME/PATH`. Lote never deletes them there, and never brings
 //! them back. Blocking.
 //!
 //! The record is changed after the files. If the command is killed in between, a result is missing,
@@ -11,11 +11,13 @@ use super::pipeline::Pipeline;
 use super::record::{Content, Run, WriteKind};
 use super::workspace::Workspace;
 use anyhow::{Context, ensure};
+use lote_reads::journal::RECORD_FOLDER;
 use lote_shared::clock;
 use lote_terminal::note;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 pub const OLD_FOLDER: &str = ".lote-make/old";
@@ -145,16 +147,45 @@ fn create_destination() -> io::Result<PathBuf> {
 
 fn move_file(path: &[u8], destination: &Path) -> anyhow::Result<PathBuf> {
     let target = destination.join(to_path(path.strip_prefix(b"/").unwrap_or(path)));
-    let rename = || {
+    let perform = || {
         ensure!(target.symlink_metadata().is_err(), "{} exists already", target.display());
         fs::create_dir_all(target.parent().unwrap_or(destination))?;
-        Ok(fs::rename(to_path(path), &target)?)
+        match fs::rename(to_path(path), &target) {
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+                move_by_copying(to_path(path), &target)
+            }
+            renamed => Ok(renamed?),
+        }
     };
 
     let failure =
-        || format!("move `{}` away yourself, because Lote could not rename it", display(path));
-    rename().with_context(failure)?;
+        || format!("move `{}` away yourself, because Lote could not move it", display(path));
+    perform().with_context(failure)?;
     Ok(target)
+}
+
+/// The original is removed only once its copy is durable.
+fn move_by_copying(source: &Path, target: &Path) -> anyhow::Result<()> {
+    let copy = || {
+        let metadata = source.symlink_metadata()?;
+        if metadata.is_symlink() {
+            symlink(source.read_link()?, target)?;
+        } else {
+            fs::copy(source, target)?;
+            File::open(target)?.set_modified(metadata.modified()?)?;
+            File::open(target)?.sync_all()?;
+        }
+
+        let mut folders = target.ancestors().skip(1).take_while(|it| it.starts_with(RECORD_FOLDER));
+        folders.try_for_each(|folder| File::open(folder)?.sync_all())
+    };
+
+    if let Err(error) = copy() {
+        // The copy may not exist, and the first error says more.
+        let _ = fs::remove_file(target);
+        return Err(error.into());
+    }
+    Ok(fs::remove_file(source)?)
 }
 
 /// The number of the files that are set aside, and their size in bytes.

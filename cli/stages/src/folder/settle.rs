@@ -28,6 +28,8 @@ const NO_JOURNAL: &str = "its machine cannot observe tasks, it does not run as y
 pub struct JobEnd {
     /// The ids of the tasks that have failed or not run.
     pub unsuccessful: BTreeSet<String>,
+    /// Those of them that have lost their machine or its worker.
+    pub interrupted: BTreeSet<String>,
     /// Whether the command that has submitted the job has also waited for it.
     pub was_followed: bool,
 }
@@ -56,6 +58,10 @@ struct Settlement<'a> {
     caches: BTreeSet<FilePath>,
     /// The paths that they have replaced, and not only added to.
     remade: BTreeSet<FilePath>,
+    /// The left-over files of the tasks that the stage no longer has, each with its task.
+    left_overs: BTreeMap<FilePath, TaskValues>,
+    /// See [`Attempt::inputs`].
+    inputs: BTreeSet<FilePath>,
 }
 
 /// `journals` returns the events of each attempt of the task with this id, the oldest first.
@@ -73,6 +79,8 @@ pub fn settle<E>(
 
     let variables = digest_of(&job.variables);
     record.stage_mut(name).variables.insert(variables, job.variables.clone());
+    let left_overs = find_left_overs(&record.stages[name]);
+    let last_serial = job.last_serial;
     let mut settlement = Settlement {
         record,
         name,
@@ -83,6 +91,8 @@ pub fn settle<E>(
         gone: BTreeSet::new(),
         caches: BTreeSet::new(),
         remade: BTreeSet::new(),
+        left_overs,
+        inputs: BTreeSet::new(),
     };
 
     for task in &tasks {
@@ -105,8 +115,10 @@ pub fn settle<E>(
     settlement.join_shared_files(end.was_followed);
     settlement.find_changed_results();
     settlement.finish_reads();
+    settlement.note_needed_by_products();
     record.stage_mut(name).drop_unneeded();
     update_sources(record, name, files);
+    add_to_sources_of_readers(record, name, last_serial, files);
     Ok(())
 }
 
@@ -114,6 +126,42 @@ pub fn settle<E>(
 pub fn update_sources(record: &mut Record, name: &str, files: &dyn FolderFiles) {
     let sources = Pipeline::new(record, files).called(name).find_sources();
     record.stage_mut(name).sources = sources;
+}
+
+/// A stage whose runs are later than `last_serial` has ended while the job of `name` ran. If it has
+/// read that job's files, they had no owner then.
+fn add_to_sources_of_readers(
+    record: &mut Record,
+    name: &str,
+    last_serial: u64,
+    files: &dyn FolderFiles,
+) {
+    let has_ended_since = |(other, stage): &(&String, &Stage)| {
+        *other != name && stage.selected_runs().any(|run| run.serial > last_serial)
+    };
+    let concurrent = record.stages.iter().filter(has_ended_since);
+    let mut readers = Vec::from_iter(concurrent.map(|(other, _)| other.clone()));
+    if readers.is_empty() {
+        return;
+    }
+
+    let pipeline = Pipeline::new(record, files);
+    readers.retain(|other| {
+        !pipeline.builds_on(name, other) && pipeline.other(other).find_sources().contains(name)
+    });
+    for reader in readers {
+        record.stage_mut(&reader).sources.insert(name.to_owned());
+    }
+}
+
+fn find_left_overs(stage: &Stage) -> BTreeMap<FilePath, TaskValues> {
+    let mut left_overs = BTreeMap::new();
+    for (values, task) in stage.tasks.iter().filter(|(_, task)| task.command.is_none()) {
+        let files = task.prunable_runs().flat_map(Run::files);
+        let made = files.filter(|(_, written)| written.kind == WriteKind::Made);
+        left_overs.extend(made.map(|(path, _)| (path.clone(), values.clone())));
+    }
+    left_overs
 }
 
 fn find_own_files(pipeline: &Pipeline<'_>, name: &str) -> BTreeSet<FilePath> {
@@ -145,6 +193,7 @@ impl Settlement<'_> {
             ..Run::default()
         };
         self.note_writes(&mut attempt);
+        self.adopt_resumed_tasks(&task.values, &attempt);
         self.follow_former_runs(&task.values, &mut attempt, &mut run);
 
         let is_look = |usages: &[Usage]| usages == [Usage::Look];
@@ -165,6 +214,10 @@ impl Settlement<'_> {
         }
         let made = attempt.written.iter().filter(|(_, it)| it.kind == WriteKind::Made);
         self.own_files.extend(made.map(|(path, _)| path.clone()));
+
+        self.inputs.extend(attempt.inputs.into_iter().filter(|path| !is_installed(path)));
+        let is_left = |path: &FilePath| !is_installed(path) && self.files.content(path).is_file();
+        run.by_products = attempt.by_products.into_iter().filter(is_left).collect();
 
         let stage = self.record.stage_mut(self.name);
         run.written = attempt.written;
@@ -193,6 +246,22 @@ impl Settlement<'_> {
         let logs =
             attempt.logs.drain(..).filter(|path| self.files.content(path) != Content::Missing);
         self.record.by_products.extend(logs);
+    }
+
+    /// A changed row is a new task. If that has read and rewritten a file of the old row's task,
+    /// such as a checkpoint, the old runs become its former runs, and are judged as such.
+    fn adopt_resumed_tasks(&mut self, values: &TaskValues, attempt: &Attempt) {
+        let tasks = &mut self.record.stage_mut(self.name).tasks;
+        let edited = attempt.written.iter().filter(|(path, written)| {
+            written.kind == WriteKind::Edited && attempt.uses[*path].reads_former_content()
+        });
+
+        for former in edited.filter_map(|(path, _)| self.left_overs.get(path)) {
+            let adopted = tasks.remove(former).into_iter().flat_map(|task| task.runs);
+            let runs = &mut tasks.entry(values.clone()).or_default().runs;
+            runs.extend(adopted);
+            runs.sort_by_key(|run| run.serial);
+        }
     }
 
     fn follow_former_runs(&mut self, values: &TaskValues, attempt: &mut Attempt, run: &mut Run) {
@@ -246,7 +315,10 @@ impl Settlement<'_> {
         for run in stage.tasks.values_mut().flat_map(|task| &mut task.runs) {
             let is_new = run.serial >= first_serial;
             let is_overwritten = |path: &FilePath, written: &Written| {
-                !is_new && written.kind != WriteKind::Folder && self.remade.contains(path)
+                !is_new
+                    && written.kind != WriteKind::Folder
+                    && self.remade.contains(path)
+                    && self.files.content(path) != written.left
             };
             let overwritten = run.written.iter().filter(|(path, it)| is_overwritten(path, it));
             for path in Vec::from_iter(overwritten.map(|(path, _)| path.clone())) {
@@ -304,6 +376,21 @@ impl Settlement<'_> {
                 run.has_consumed_input = has_consumed_input;
             }
         }
+    }
+
+    /// A log or a temporary file that a later stage has read has to be made again if it is lost.
+    fn note_needed_by_products(&mut self) {
+        let Record { stages, needed_by_products, .. } = &mut *self.record;
+        let mut needed = BTreeSet::new();
+        for (name, stage) in &*stages {
+            let is_needed = |path: &&FilePath| {
+                needed_by_products.contains(*path)
+                    || (name != self.name && self.inputs.contains(*path))
+            };
+            let runs = stage.tasks.values().flat_map(|task| &task.runs);
+            needed.extend(runs.flat_map(|run| &run.by_products).filter(is_needed).cloned());
+        }
+        *needed_by_products = needed;
     }
 
     /// Drops the reads that a fresh run would not have, and shares the listings. What the job has

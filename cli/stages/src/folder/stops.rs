@@ -3,9 +3,9 @@
 
 use super::files::shorten_hash;
 use super::paths::{FilePath, display, parents, quote};
-use super::pipeline::{StageView, Writer};
+use super::pipeline::{Pipeline, StageView, Writer};
 use super::plan::{Planner, Reason};
-use super::record::{Content, Outcome, Task, WriteKind, Written};
+use super::record::{Content, Outcome, Run, Task, WriteKind, Written};
 use std::collections::BTreeSet;
 
 /// Why `lote make` exits with 1. Each message ends in its remedy.
@@ -50,6 +50,11 @@ pub enum Stop {
          stage first, or add --as-is {earlier}"
     )]
     EarlierOutdated { earlier: String, count: usize, reason: Reason },
+    #[error("this stage builds on `{earlier}`, which is not current: {stop}")]
+    EarlierStopped { earlier: String, stop: Box<Stop> },
+    /// The text is about a stage on stored files, which has delivered its results into the folder.
+    #[error("{0}")]
+    EarlierStoredJob(String),
     #[error(
         "a task has read `{}` while the stage `{other}` was writing it; wait for that stage, and \
          repeat this command",
@@ -73,6 +78,12 @@ pub enum Stop {
     )]
     ChangedDuringRun(Reason),
     #[error(
+        "a task did not get your `{}`; a snapshot leaves out `.git` and the files of .loteignore, \
+         so send it with a line `!NAME` there, or add --ignore {}",
+        display(.0), quote(.0)
+    )]
+    Lacked(FilePath),
+    #[error(
         "{count} of its tasks failed or did not run; `lote logs {job} --failed` shows their output. \
          Fix the cause, and repeat this command"
     )]
@@ -93,7 +104,9 @@ impl Stop {
             Stop::SecondChange(_) => "secondChange",
             Stop::UsedFormer { .. } => "usedFormer",
             Stop::Circle { .. } => "circle",
-            Stop::EarlierOutdated { .. } => "earlierOutdated",
+            Stop::EarlierOutdated { .. } | Stop::EarlierStoredJob(_) => "earlierOutdated",
+            Stop::EarlierStopped { stop, .. } => stop.kind(),
+            Stop::Lacked(_) => "lacked",
             Stop::StillWritten { .. } => "stillWritten",
             Stop::LeftOver { .. } => "leftOver",
             Stop::Overwritten(_) => "overwritten",
@@ -159,51 +172,99 @@ pub fn check_after_run(view: StageView<'_>, as_is: &[String]) -> Result<(), Stop
     let pipeline = view.pipeline;
     check_former_files(view)?;
 
-    let runs = || view.stage.selected_runs().filter(|run| run.outcome == Outcome::Succeeded);
-    let parts = view.stage.reads_of_all(runs());
-    let is_result =
-        |path: &[u8]| !pipeline.writers(path).is_empty() && !view.stage.is_ignored(path);
-    let read = parts.iter().flat_map(|reads| reads.read_files());
-    let read: BTreeSet<&FilePath> = read.filter(|path| is_result(path)).collect();
-
-    for path in &read {
+    for path in read_results(view) {
         if let Some(Writer { stage, .. }) = pipeline.owner(path)
             && pipeline.builds_on(stage, view.name)
         {
-            return Err(Stop::Circle { path: (*path).clone(), later: stage.to_owned() });
+            return Err(Stop::Circle { path: path.clone(), later: stage.to_owned() });
         }
     }
 
-    let is_accepted = |stage: &str| {
-        let named = pipeline.record.stages.keys();
-        let mut named = named.filter(|name| as_is.iter().any(|it| it.eq_ignore_ascii_case(name)));
-        named.any(|name| name == stage || pipeline.builds_on(name, stage))
-    };
+    let is_accepted = |stage: &str| is_accepted(pipeline, as_is, stage);
     for earlier in pipeline.ordered_names() {
         if pipeline.builds_on(view.name, earlier) && !is_accepted(earlier) {
-            let reasons = Planner::new(pipeline.other(earlier), None).predict_work();
-            if let Some(reason) = reasons.first().cloned() {
-                let earlier = earlier.to_owned();
-                return Err(Stop::EarlierOutdated { earlier, count: reasons.len(), reason });
-            }
+            check_earlier_stage(pipeline.other(earlier), &is_accepted)?;
         }
     }
+    check_results(view, &is_accepted)
+}
 
-    let listed = parts.iter().flat_map(|reads| reads.listed_paths());
-    let listed: BTreeSet<FilePath> =
-        listed.filter(|path| is_result(path) && !view.comes_later(path)).collect();
-    let written = runs().flat_map(|run| run.files()).map(|(path, _)| path);
-    let written: BTreeSet<&FilePath> = written.filter(|path| is_result(path)).collect();
-    for path in read.into_iter().chain(&listed).chain(written) {
-        check_result(view, path, &is_accepted)?;
+/// Checks the stages that have made the local inputs of a stage on stored files.
+pub fn check_inputs(
+    pipeline: &Pipeline<'_>,
+    inputs: &BTreeSet<FilePath>,
+    as_is: &[String],
+) -> Result<(), Stop> {
+    let is_accepted = |stage: &str| is_accepted(pipeline, as_is, stage);
+    let mut makers = BTreeSet::new();
+    for (path, maker) in inputs.iter().filter_map(|path| Some((path, pipeline.origin(path)?))) {
+        check_result(pipeline.other(maker.stage), path, &is_accepted)?;
+        makers.insert(maker.stage);
+    }
+
+    for name in pipeline.ordered_names().into_iter().filter(|name| !is_accepted(name)) {
+        if makers.iter().any(|maker| *maker == name || pipeline.builds_on(maker, name)) {
+            check_earlier_stage(pipeline.other(name), &is_accepted)?;
+        }
     }
     Ok(())
+}
+
+/// `--as-is` also accepts the stages on which a named one builds.
+fn is_accepted(pipeline: &Pipeline<'_>, as_is: &[String], stage: &str) -> bool {
+    let names = pipeline.record.stages.keys();
+    let mut named = names.filter(|name| as_is.iter().any(|it| it.eq_ignore_ascii_case(name)));
+    named.any(|name| name == stage || pipeline.builds_on(name, stage))
+}
+
+fn check_earlier_stage(
+    view: StageView<'_>,
+    is_accepted: &dyn Fn(&str) -> bool,
+) -> Result<(), Stop> {
+    let earlier = view.name.to_owned();
+    let reasons = Planner::new(view, None).predict_work();
+    if let Some(reason) = reasons.first().cloned() {
+        return Err(Stop::EarlierOutdated { earlier, count: reasons.len(), reason });
+    }
+
+    check_results(view, is_accepted)
+        .map_err(|stop| Stop::EarlierStopped { earlier, stop: Box::new(stop) })
+}
+
+/// Checks the results that a stage has read, listed or written. Such a stop remains although the
+/// stage has no task to run.
+pub fn check_results(view: StageView<'_>, is_accepted: &dyn Fn(&str) -> bool) -> Result<(), Stop> {
+    let parts = view.stage.reads_of_all(succeeded_runs(view));
+    let listed = parts.iter().flat_map(|reads| reads.listed_paths());
+    let listed: BTreeSet<FilePath> =
+        listed.filter(|path| is_result(view, path) && !view.comes_later(path)).collect();
+    let written = succeeded_runs(view).flat_map(Run::files).map(|(path, _)| path);
+    let written: BTreeSet<&FilePath> = written.filter(|path| is_result(view, path)).collect();
+
+    for path in read_results(view).into_iter().chain(&listed).chain(written) {
+        check_result(view, path, is_accepted)?;
+    }
+    Ok(())
+}
+
+fn succeeded_runs(view: StageView<'_>) -> impl Iterator<Item = &Run> {
+    view.stage.selected_runs().filter(|run| run.outcome == Outcome::Succeeded)
+}
+
+fn read_results(view: StageView<'_>) -> BTreeSet<&FilePath> {
+    let parts = view.stage.reads_of_all(succeeded_runs(view));
+    let read = parts.into_iter().flat_map(|reads| reads.read_files());
+    read.filter(|path| is_result(view, path)).collect()
+}
+
+fn is_result(view: StageView<'_>, path: &[u8]) -> bool {
+    !view.pipeline.writers(path).is_empty() && !view.stage.is_ignored(path)
 }
 
 fn check_former_files(view: StageView<'_>) -> Result<(), Stop> {
     for task in view.stage.tasks.values() {
         let run = task.selected_run().filter(|run| run.outcome == Outcome::Succeeded);
-        if let Some(path) = run.and_then(|run| view.used_former_files(run).next()) {
+        if let Some(path) = run.and_then(|run| view.stage.used_former_files(run).next()) {
             let is_own =
                 |folder: &&[u8]| task.runs.iter().any(|it| it.written.contains_key(*folder));
             let top = parents(path).find(is_own).unwrap_or(path).to_vec();
@@ -213,14 +274,13 @@ fn check_former_files(view: StageView<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Checks a result that the stage has read, listed or written.
 fn check_result(
     view: StageView<'_>,
     path: &FilePath,
     is_accepted: &dyn Fn(&str) -> bool,
 ) -> Result<(), Stop> {
     let pipeline = view.pipeline;
-    let Some(owner) = pipeline.owner(path).filter(|it| it.written.left.is_file()) else {
+    let Some(owner) = pipeline.origin(path).filter(|it| it.written.left.is_file()) else {
         return Ok(());
     };
     if is_accepted(owner.stage) || pipeline.record.stages[owner.stage].is_ignored(path) {

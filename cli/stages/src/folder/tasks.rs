@@ -128,21 +128,24 @@ fn read_environment(job: &LocalJob, salt: Digest) -> anyhow::Result<(Environment
         values.extend(bounds.map(|(name, value)| (name.to_owned(), value)));
     }
 
-    let counted = values.iter().filter(|(name, _)| variables::may_count(name));
-    let digests = counted.map(|(name, value)| (name.clone(), variables::digest(salt, name, value)));
-    let mut environment = Environment {
-        variables: digests.collect(),
-        ignored_variables: job.observe.ignored_variables().collect(),
-        search_path: values.get("PATH").cloned().unwrap_or_default(),
-    };
-
+    let ignored: BTreeSet<String> = job.observe.ignored_variables().collect();
     let mut passed = DigestHasher::default();
-    for (name, digest) in &environment.variables {
+    for (name, value) in &values {
         let is_implied = ["HOME", "PATH"].contains(&name.as_str());
-        if chosen.contains(name) && !is_implied && !environment.ignored_variables.contains(name) {
-            passed.add_digest(*digest);
+        if chosen.contains(name) && !is_implied && !ignored.contains(name) {
+            passed.add_digest(variables::digest(salt, name, value));
         }
     }
+
+    values.retain(|name, _| variables::may_count(name));
+    let digest =
+        |(name, value): (&String, &String)| (name.clone(), variables::digest(salt, name, value));
+    let mut environment = Environment {
+        variables: values.iter().map(digest).collect(),
+        ignored_variables: ignored,
+        search_path: values.get("PATH").cloned().unwrap_or_default(),
+        values,
+    };
 
     // A variable that the command passes by name counts although the folder ignores it.
     environment.ignored_variables.extend(ignored_variables::load()?);

@@ -1,7 +1,7 @@
 //! The pure rules, driven by made-up journals over files in memory.
 
 use super::attempt::JobContext;
-use super::files::FolderFiles;
+use super::files::{FolderFiles, Inode};
 use super::paths::FilePath;
 use super::pipeline::Pipeline;
 use super::plan::Planner;
@@ -11,6 +11,7 @@ use super::stops::{check_after_run, check_before_run};
 use crate::local_selection::LocalSelection;
 use lote_reads::journal::{Event, FileSighting, Lister, Route, Sighting, SizeAndTime, Usage};
 use lote_shared::snapshots::index::split;
+use lote_types::model::Timestamp;
 use lote_types::model::files::result_stamp::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -22,6 +23,8 @@ struct Folder {
     last_version: u8,
     /// The files that are missing from the listings, as on a network file system with a cache.
     unlisted: BTreeSet<FilePath>,
+    /// The files that were replaced during a job by others of the same size and time.
+    swapped: BTreeSet<FilePath>,
 }
 
 #[derive(Default)]
@@ -29,6 +32,10 @@ struct Project {
     folder: Folder,
     record: Record,
     is_remote: bool,
+    /// The values of the next run's task.
+    row: TaskValues,
+    /// The values of the variables that its line names.
+    values: Vec<String>,
 }
 
 impl FolderFiles for Folder {
@@ -40,6 +47,10 @@ impl FolderFiles for Folder {
     fn size_and_time(&self, path: &[u8]) -> Option<SizeAndTime> {
         let version = *self.versions.get(path)?;
         Some(SizeAndTime { bytes: version.into(), modified_ns: version.into() })
+    }
+
+    fn inode(&self, path: &[u8]) -> Option<Inode> {
+        self.swapped.contains(path).then_some(Inode { number: 2, changed: Timestamp(1) })
     }
 
     fn list(&self, folder: &[u8]) -> Vec<Vec<u8>> {
@@ -128,8 +139,9 @@ impl Project {
     /// Runs the only task of a stage, and returns the kind of its stop. The steps of its failed
     /// attempts each end in a semicolon.
     fn run(&mut self, name: &str, steps: &str) -> Option<&'static str> {
-        let values = TaskValues::default();
+        let values = self.row.clone();
         let stage = self.record.stage_mut(name);
+        stage.tasks.values_mut().for_each(|task| task.command = None);
         stage.tasks.entry(values.clone()).or_default().command = Some(Digest(1));
 
         let pipeline = Pipeline::new(&self.record, &self.folder);
@@ -139,17 +151,20 @@ impl Project {
         }
 
         let task = PendingTask { id: "1".into(), values, command: Digest(1), line: String::new() };
+        let last_serial = self.record.last_serial;
         self.record.stage_mut(name).job =
-            Some(PendingJob { tasks: vec![task], ..PendingJob::default() });
+            Some(PendingJob { tasks: vec![task], last_serial, ..PendingJob::default() });
         let journals = Vec::from_iter(steps.split(';').map(|steps| self.folder.perform(steps)));
         let context = JobContext {
             files: &self.folder,
             machines: &["here".to_owned()],
             is_remote: self.is_remote,
             sent_folders: &[],
-            find_patterns: &|_| Vec::new(),
+            submitted: Timestamp(0),
+            moved_to: None,
+            find_values: &|_| self.values.clone(),
         };
-        let end = JobEnd { unsuccessful: BTreeSet::new(), was_followed: true };
+        let end = JobEnd { was_followed: true, ..JobEnd::default() };
         let Ok(()) = settle(&mut self.record, name, &end, &context, |_| {
             Ok::<_, Infallible>(journals.clone())
         });
@@ -259,4 +274,86 @@ fn a_remote_cannot_claim_a_file_outside_the_folder() {
     let run = project.record.stages["a"].selected_runs().next().unwrap();
     assert_eq!(Vec::from_iter(run.written.keys()), [b"out"]);
     assert!(run.reads.files.is_empty());
+}
+
+#[test]
+fn a_stage_that_has_merged_a_left_over_stops_the_later_ones() {
+    let mut project = Project::default();
+    project.run("first", "write:a");
+    project.run("merge", "read:a write:all");
+    assert_eq!(project.run("report", "read:all write:report"), None);
+
+    project.row.text = "another".into();
+    project.run("first", "write:b");
+    project.row = TaskValues::default();
+    assert_eq!(project.run("report", "read:all write:report"), Some("leftOver"));
+}
+
+#[test]
+fn a_changed_row_may_not_resume_from_the_old_rows_files() {
+    for (steps, expected) in [
+        ("read:checkpoint write:checkpoint", Some("usedFormer")),
+        ("read:checkpoint remove:checkpoint write:model", Some("usedFormer")),
+        ("read:checkpoint write:model", Some("leftOver")),
+        ("look:checkpoint write:checkpoint", None),
+    ] {
+        let mut project = Project::default();
+        project.run("train", "write:checkpoint");
+
+        project.row.text = "another".into();
+        assert_eq!(project.run("train", steps), expected, "{steps}");
+    }
+}
+
+#[test]
+fn a_lost_by_product_is_made_again_if_a_later_stage_has_taken_it_for_an_input() {
+    for (step, path, named_folder, is_current) in [
+        ("append", "run.log", None, false),
+        ("write", "/tmp/work/a", Some("/tmp/work"), false),
+        ("write", "/tmp/work/a", None, true),
+        ("write", "/home/.cache/a", Some("/home/.cache"), true),
+    ] {
+        let mut project = Project::default();
+        project.run("first", &format!("{step}:{path} write:out"));
+        project.values.extend(named_folder.map(str::to_owned));
+        project.run("second", &format!("read:{path} write:all"));
+
+        project.folder.versions.remove(path.as_bytes());
+        assert_eq!(project.is_current("first"), is_current, "{path} in {named_folder:?}");
+    }
+}
+
+#[test]
+fn an_input_that_was_swapped_during_the_run_is_not_taken_for_the_one_that_was_read() {
+    let mut project = Project::default();
+    project.folder.write("in");
+    project.folder.swapped.insert(b"in".to_vec());
+
+    project.run("a", "read:in write:out");
+    assert!(!project.is_current("a"));
+}
+
+#[test]
+fn a_copy_of_the_folder_is_outdated_by_another_neighbour() {
+    let mut project = Project::default();
+    project.folder.write("/x/genome");
+    project.record.set_root(b"/x/project");
+    project.run("a", "read:/x/genome write:out");
+
+    project.record.set_root(b"/y/project");
+    assert!(project.is_current("a"));
+    project.folder.write("/y/genome");
+    assert!(!project.is_current("a"));
+
+    project.run("a", "read:/y/genome write:out");
+    assert!(project.is_current("a"));
+}
+
+#[test]
+fn a_damaged_result_is_not_taken_for_source_data() {
+    let mut project = Project::default();
+    project.run("first", "write:a");
+
+    project.folder.write("a");
+    assert_eq!(project.run("second", "read:a write:b"), Some("earlierOutdated"));
 }

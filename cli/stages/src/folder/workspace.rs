@@ -8,6 +8,7 @@
 //! ```
 
 use super::disk::DiskFolder;
+use super::files::FolderFiles;
 use super::paths::FilePath;
 use super::pipeline::Pipeline;
 use super::record::Record;
@@ -80,7 +81,7 @@ impl Workspace {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             bytes => Some(bytes.context(RECORD_FILE)?),
         };
-        let record = match &saved {
+        let mut record = match &saved {
             Some(bytes) => Record::decode(bytes).with_context(|| {
                 format!(
                     "{RECORD_FILE} is damaged, or is from a later version of Lote; if you delete \
@@ -89,6 +90,7 @@ impl Workspace {
             })?,
             None => Record { salt: Digest(rand::random()), ..Record::default() },
         };
+        record.set_root(root.as_os_str().as_bytes());
 
         let files = DiskFolder::open(&root);
         Ok(Workspace { root, record, files, saved: saved.unwrap_or_default(), _lock: lock })
@@ -114,6 +116,10 @@ impl Workspace {
 
     pub fn pipeline(&self) -> Pipeline<'_> {
         Pipeline::new(&self.record, &self.files)
+    }
+
+    pub fn folder_inode(&self) -> Option<u64> {
+        self.files.inode(b"").map(|inode| inode.number)
     }
 
     /// Returns once the record is durable.

@@ -183,6 +183,7 @@ impl StageObserver {
         };
         if let Some(environment) = self.environment.take() {
             self.command.variables = environment.iter().map(digest_of).collect();
+            self.command.values = environment;
         }
         self.surroundings.stage.clone_from(&self.stage.job);
         self.surroundings.site = fetched.lists.site;

@@ -5,6 +5,7 @@ use super::observation::{CheckedStage, StageObserver, earlier_stages, ended_job}
 use super::remote_cluster::RemoteCluster;
 use super::sources::StageSources;
 use super::{delivered_inputs, moves};
+use crate::folder;
 use anyhow::{Context, bail};
 use lote_api::job_control::retry::{CopiedFiles, DependentFiles};
 use lote_api::job_control::submission::{NextRun, Submission};
@@ -226,6 +227,7 @@ impl StoredSubmission {
 
         let id = submission.id.clone();
         let files = job.inputs.local_files.iter().chain(local_files.sent.keys());
+        folder::stored_inputs::check(files.clone(), &job.as_is).await?;
         let delivered_stages = delivered_inputs::find_stages(client, job, files).await?;
         let sources = StageSources::new(&local_files.sent, &origin, job);
         let request = PlanRequest {

@@ -3,6 +3,7 @@
 use super::Change;
 use super::code::{Question, Suspects};
 use crate::variables;
+use crate::words::{self, Edges};
 use lote_types::model::files::result_stamp::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,7 @@ pub struct ChangedVariables {
     pub has_other_path: bool,
     /// Those that count if the code names them.
     pub suspects: Suspects,
+    suspect_names: Vec<String>,
 }
 
 impl ChangedVariables {
@@ -43,8 +45,10 @@ impl ChangedVariables {
             {
                 changed.certain.get_or_insert_with(|| name.clone());
             } else if variables::counts_only_in_own_code(name) {
+                changed.suspect_names.push(name.clone());
                 changed.suspects.add(Question::UserVariable, name, variable);
             } else {
+                changed.suspect_names.push(name.clone());
                 changed.suspects.add(Question::Variable, variables::word(name), variable.clone());
                 if let Some(word) = variables::first_word(name) {
                     changed.suspects.add(Question::FirstWord, word, variable);
@@ -52,5 +56,51 @@ impl ChangedVariables {
             }
         }
         changed
+    }
+
+    /// A value may be code: an exported function, or the name for `${!WHICH}`. If it names a
+    /// changed variable, the task's code only has to name the value's variable.
+    pub fn follow_values(&mut self, values: &BTreeMap<String, String>) {
+        for changed in &self.suspect_names {
+            let mut holders = BTreeSet::from([changed]);
+            let mut remaining = vec![changed];
+            while let Some(name) = remaining.pop() {
+                let word = [variables::word(name)];
+                for (holder, value) in values {
+                    let is_named =
+                        words::find(value.as_bytes(), &word, Edges::Identifier).is_some();
+                    if is_named && holders.insert(holder) {
+                        let change = Change::of_variable(changed);
+                        self.suspects.add(Question::UserVariable, variables::word(holder), change);
+                        remaining.push(holder);
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_variable_counts_if_a_named_function_or_variable_leads_to_it() {
+        let values = [
+            ("BASH_FUNC_fit%%", "() { echo $RATE; }"),
+            ("BASH_FUNC_all%%", "() { fit; all; }"),
+            ("BASH_FUNC_plot%%", "() { echo $COLOUR; }"),
+            ("WHICH", "RATE"),
+        ];
+        let values = values.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let [earlier, today] = [1, 2].map(|value| [("RATE".to_owned(), Digest(value))].into());
+        let mut changed = ChangedVariables::between(&earlier, &today, &BTreeSet::new(), true);
+        changed.follow_values(&values);
+
+        for (line, counts) in
+            [("fit", true), ("all", true), ("echo ${!WHICH}", true), ("plot", false)]
+        {
+            assert_eq!(changed.suspects.find_in_line(line).is_some(), counts, "{line}");
+        }
     }
 }

@@ -16,8 +16,8 @@ use lote_reads::list::{BYTES_MAX, ListPart};
 use lote_reads::trace::{Trace, TracedTask};
 use lote_reads::variables;
 use lote_tracer::{JournalSettings, TraceSettings, find_named_paths};
-use lote_types::model::FailureInfo;
 use lote_types::model::files::result_stamp::{Digest, ListId, ListTarget};
+use lote_types::model::{FailureInfo, RestartCause};
 use lote_types::spec::folder_snapshot::ProjectMount;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -69,13 +69,32 @@ impl AttemptPlan {
         self.mounted().is_some_and(|it| it.project == Some(ProjectMount::BeneathScratch))
     }
 
+    /// Why a task of a stage in its user's folder must not start here and now.
+    pub(super) fn stage_refusal(&self) -> Option<FailureInfo> {
+        self.journal_name()?;
+        if !self.host.keeper_features.has_observer_pool() {
+            let message = format!(
+                "The task cannot be observed, because the task supervisor (keeper) on its machine \
+                 is older than the worker. It is replaced once the machine is idle, which `lote \
+                 host drain {}` brings about",
+                self.host.name
+            );
+            return Some(FailureInfo::user("CommandLaunchFailed", message));
+        }
+
+        // The interrupted attempt may have changed the user's files, and only the stage's command
+        // can tell whether a second one would do harm.
+        let cause = self.subject.assignment()?.cause.filter(|cause| is_interruption(*cause))?;
+        let message = format!("The task ended because {cause}; `lote make` runs it again");
+        Some(FailureInfo::user(FailureInfo::INTERRUPTED, message))
+    }
+
     /// Returns the trace of a task that runs without the tracer, which says why.
     fn tracing_obstacle(&self, run: u64) -> Option<Trace> {
         let blind = |reason: &str| Some(Trace::Blind(reason.to_owned()));
         let may_others_run = |program: std::fs::Metadata| program.permissions().mode() & 5 == 5;
         let features = self.host.keeper_features;
-        let has_observer = features.has_observer_pool()
-            || (features.has_tracer() && self.journal_name().is_none());
+        let has_observer = features.has_observer_pool() || features.has_tracer();
 
         if !self.sees_machine_files() {
             blind("its node has an operating system of its own")
@@ -181,6 +200,25 @@ impl AttemptPlan {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Some(TracerExit::Killed),
             _ => None,
         }
+    }
+}
+
+/// Whether a task was stopped while it ran, and no user has asked for it to start again.
+fn is_interruption(cause: RestartCause) -> bool {
+    match cause {
+        RestartCause::Failed
+        | RestartCause::OverMemory
+        | RestartCause::Requeued
+        | RestartCause::Preempted
+        | RestartCause::JobDisabled
+        | RestartCause::PrologFailed => false,
+        RestartCause::NodeTakenOut
+        | RestartCause::NodeFault
+        | RestartCause::HostLost
+        | RestartCause::HostRestarted
+        | RestartCause::LeaseExpired
+        | RestartCause::WorkerStopped
+        | RestartCause::Unknown => true,
     }
 }
 

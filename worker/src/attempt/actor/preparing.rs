@@ -63,7 +63,8 @@ impl AttemptSubject {
 impl AttemptPlan {
     /// Makes the attempt's empty directories. Blocks.
     pub(super) fn make_directories(&self) -> Result<Preparation, FailureInfo> {
-        if let Some(refusal) = self.user.clone().err().or_else(|| self.leaders_refusal()) {
+        let refusal = self.user.clone().err().or_else(|| self.leaders_refusal());
+        if let Some(refusal) = refusal.or_else(|| self.stage_refusal()) {
             return Err(refusal);
         }
         self.check_mounted()?;
