@@ -151,7 +151,8 @@ def test_the_only_copy_of_an_input_is_not_set_aside(project):
 
 def test_a_result_on_another_file_system_is_set_aside(project):
     scratch = f"/dev/shm/{project.path.name}"
-    project(f"mkdir {scratch}; ln -s {scratch} out; lote make far 'echo 1 > out/r'; lote make --drop far; rmdir {scratch}")
+    project(f"mkdir {scratch}; ln -s {scratch} out")
+    project(f"lote make far 'echo 1 > out/r'; lote make --drop far; rmdir {scratch}")
     assert project.set_aside(f"{scratch[1:]}/r") == ["1"]
 
 

@@ -24,6 +24,7 @@ use anyhow::bail;
 use async_trait::async_trait;
 use lote_client::Client;
 use lote_client::common_options::client;
+use lote_jobs::follow::stored_files::WrongFilesCheck;
 use lote_jobs::submit::LocalJob;
 use lote_jobs::submit::placement::destination::SubmitDestination;
 use lote_jobs::submit::send::UnconfirmedSubmission;
@@ -85,7 +86,10 @@ impl Submitter for StoredJobs {
         });
         Ok(created)
     }
+}
 
+#[async_trait(?Send)]
+impl WrongFilesCheck for StoredJobs {
     async fn report_wrong_files(&self, client: &Client, job: &str) -> bool {
         let own = match self.submitted.take() {
             OwnSubmission::Nothing => None,

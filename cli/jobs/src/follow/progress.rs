@@ -3,10 +3,10 @@
 use super::delays::DelayWatch;
 use super::endless_wait::{EndlessWaitWatch, cancel_if_endless};
 use super::pruning::Pruning;
+use super::stored_files::WrongFilesCheck;
 use super::task_events::TaskEventPoller;
 use super::time_left::Countdown;
 use super::{failure_origin, failures, stored_files, usage_summary};
-use crate::submit::submitter::Submitter;
 use anyhow::{Context, ensure};
 use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -59,7 +59,7 @@ pub async fn wait(
     client: &Client,
     job: &str,
     output: OutputFormat,
-    stored: &dyn Submitter,
+    stored: &dyn WrongFilesCheck,
 ) -> anyhow::Result<ExitCode> {
     wait_and_prune(client, job, output, stored, None, &EndedRuns::default()).await
 }
@@ -69,7 +69,7 @@ pub(crate) async fn wait_and_prune(
     client: &Client,
     job: &str,
     output: OutputFormat,
-    stored: &dyn Submitter,
+    stored: &dyn WrongFilesCheck,
     resume: Option<&StoredResume>,
     earlier_runs: &EndedRuns,
 ) -> anyhow::Result<ExitCode> {
@@ -85,7 +85,7 @@ pub async fn wait_for_all(
     client: &Client,
     jobs: &[String],
     output: OutputFormat,
-    stored: &dyn Submitter,
+    stored: &dyn WrongFilesCheck,
 ) -> anyhow::Result<ExitCode> {
     match jobs {
         [job] => wait(client, job, output, stored).await,
@@ -98,7 +98,7 @@ pub async fn wait_for_each(
     client: &Client,
     jobs: &[String],
     output: OutputFormat,
-    stored: &dyn Submitter,
+    stored: &dyn WrongFilesCheck,
 ) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for job in jobs {
@@ -120,7 +120,7 @@ fn wait_and_report<'a>(
     client: &'a Client,
     job: &'a str,
     output: OutputFormat,
-    stored: &'a dyn Submitter,
+    stored: &'a dyn WrongFilesCheck,
     resume: Option<&'a StoredResume>,
     earlier_runs: &'a EndedRuns,
 ) -> LocalBoxFuture<'a, anyhow::Result<WaitOutcome>> {

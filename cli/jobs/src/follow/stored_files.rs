@@ -2,13 +2,20 @@
 //! and whether older files are among them.
 
 use crate::local_time::format_local;
-use crate::submit::submitter::Submitter;
+use async_trait::async_trait;
 use lote_api::errors::Code;
 use lote_api::file_storage::job_files::{JobFiles, StoredResults, count_files};
 use lote_api::routes::{self, RouteRequest};
 use lote_client::{Client, has_code};
 use lote_terminal::note;
 use lote_types::format;
+
+/// Only the crate of stages can compare what a stored job's tasks have read with the user's files.
+#[async_trait(?Send)]
+pub trait WrongFilesCheck {
+    /// For a job that has ended, reports and returns whether its tasks lacked files of the user.
+    async fn report_wrong_files(&self, client: &Client, job: &str) -> bool;
+}
 
 /// The answer is empty for a job that does not exist.
 pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobFiles> {
@@ -53,7 +60,7 @@ async fn fetch_from(
 pub async fn report(
     client: &Client,
     job: &str,
-    stored: &dyn Submitter,
+    stored: &dyn WrongFilesCheck,
     has_failures: bool,
 ) -> bool {
     let files = match fetch_with_stages(client, job).await {

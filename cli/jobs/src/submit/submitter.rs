@@ -9,6 +9,7 @@ use super::prepare::PreparedJob;
 use super::resume::{ProgramRecord, ResumedJob};
 use super::{LocalJob, TasksToSubmit, dry_run, new_job_id, send};
 use crate::follow::progress::StoredResume;
+use crate::follow::stored_files::WrongFilesCheck;
 use crate::local_time;
 use async_trait::async_trait;
 use futures::future::LocalBoxFuture;
@@ -26,15 +27,12 @@ use std::process::ExitCode;
 
 /// Submits one kind of job. The crate of stages implements this for stored jobs.
 #[async_trait(?Send)]
-pub trait Submitter {
+pub trait Submitter: WrongFilesCheck {
     /// Prints the tasks that would run, and changes nothing.
     async fn preview(&self, job: &mut LocalJob) -> anyhow::Result<ExitCode>;
 
     /// Returns once the cluster has the job with all of its tasks.
     async fn create(&self, client: &Client, job: &mut LocalJob) -> anyhow::Result<CreatedJob>;
-
-    /// For a job that has ended, reports and returns whether its tasks lacked files of the user.
-    async fn report_wrong_files(&self, client: &Client, job: &str) -> bool;
 }
 
 pub struct CreatedJob {
@@ -56,7 +54,10 @@ impl Submitter for PlainJobs {
     async fn create(&self, client: &Client, job: &mut LocalJob) -> anyhow::Result<CreatedJob> {
         create(client, job).await
     }
+}
 
+#[async_trait(?Send)]
+impl WrongFilesCheck for PlainJobs {
     async fn report_wrong_files(&self, _: &Client, _: &str) -> bool {
         false
     }
