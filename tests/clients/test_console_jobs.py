@@ -95,3 +95,16 @@ def test_a_retry_that_needs_a_terminal_is_shown_as_its_command(cluster, folder, 
     command = page.inner_text(".instead code").split()
     assert lote(cluster, folder, ann, *command[1:], "--wait").returncode == 0
     expect(page.locator(".instead")).to_have_count(0)
+
+
+def test_an_open_page_follows_the_sharing_of_its_job(people, gate, visit):
+    anna, ben = people
+    ben.submit("--id his --array 1-2", gate.wait)
+    page = settled(visit(link(anna)), "/jobs/his")
+    expect(page.locator("#closed")).to_have_count(1)
+
+    ben.ok("job set his --share true")
+    expect(page.locator("#tasks tbody tr")).not_to_have_count(0)
+    ben.ok("job set his --share false")
+    with promise(RIGHTS_ARE_KEPT):
+        expect(page.locator("#tasks")).to_have_count(0)

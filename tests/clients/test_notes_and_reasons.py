@@ -188,9 +188,11 @@ def test_failures_explain_themselves(ann, gate):
     assert "(no message found)" in in_terminal(ann, "lote job failures mute")
     assert len(re.findall(r"machine of attempt [12]: \S", ann("lote inspect task mute 1"))) == 2
 
-    advice = "--retries does not cover that, but `lote retry"
-    assert advice in ann(f"lote submit --id hung --wait --retries 2 --time-limit 1s {gate.wait}", 1)
+    advice = "which --retries does not cover; run them again with a longer --time-limit"
+    printed = ann(f"lote submit --id hung --wait --retries 2 --time-limit 1s {gate.wait}", 1)
+    assert advice in printed and "`lote retry hung --time-limit TIME` runs them again" in printed
     assert advice in ann("lote job failures hung") and advice in in_terminal(ann, "lote show hung")
+    advice = "--retries does not cover that, but `lote retry"
     assert advice in ann(f"lote run --retries 2 --time-limit 1s {gate.wait}", 143)
 
 

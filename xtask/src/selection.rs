@@ -236,6 +236,19 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_workflow_commands.py::test_a_formula",
     "test_workflow_commands.py::test_a_large_pool",
     "test_workflow_commands.py::test_a_package_beyond_the_limit",
+    // These tests take 20 to 100 s each, and CI has shorter ones for the same features.
+    "test_broken_machines.py::test_the_status_names_a_keeper_that_does_not_answer",
+    "test_counted_copies.py::test_empty_files_and_a_shared_folder_are_no_copies",
+    "test_counted_copies.py::test_files_on_dead_coordinators",
+    "test_folder_copying.py::test_a_silent_machine_is_named",
+    "test_make_pipeline.py",
+    "test_node_image_builds.py::test_nodes_share_a_build",
+    "test_node_systems.py::test_tasks_use_what_their_own_start_task_has_installed",
+    "test_sbatch_parity.py::test_both_commands_give_the_same_result",
+    "test_stored_snapshots.py::test_a_refused_snapshot_takes_no_room",
+    "test_stored_snapshots.py::test_freeing_the_storage",
+    // CI follows the same page in a lab.
+    "test_manual_examples.py::test_a_pipeline_on_stored_files",
     // A browser keeps a core busy. CI runs the console's other tests.
     "test_console.py",
     "test_console_applications.py",

@@ -12,6 +12,8 @@ use maud::{DOCTYPE, Markup, html};
 pub struct HtmlPage {
     pub title: String,
     pub sections: Vec<PageSection>,
+    /// Names the set of sections of a page that has several. An open page reloads when it changes.
+    pub layout: &'static str,
 }
 
 pub struct PageSection {
@@ -22,7 +24,7 @@ pub struct PageSection {
 impl HtmlPage {
     pub fn new(title: impl Into<String>, sections: Vec<(&'static str, Markup)>) -> HtmlPage {
         let sections = sections.into_iter().map(|(id, html)| PageSection { id, html });
-        HtmlPage { title: title.into(), sections: sections.collect() }
+        HtmlPage { title: title.into(), sections: sections.collect(), layout: "" }
     }
 }
 

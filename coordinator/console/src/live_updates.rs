@@ -26,7 +26,7 @@ const UPDATE_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of rendered pages cached for other visitors.
 const CACHED_PAGES_MAX: usize = 1_000;
 
-/// Each section's id with its content, encoded as a server-sent event.
+/// Each section's id with its content, and then the page's layout, as server-sent events.
 type Sections = Arc<Vec<(&'static str, Arc<str>)>>;
 
 /// The update tick that all streams follow, and the pages rendered for it.
@@ -72,7 +72,9 @@ impl LiveUpdates {
     /// Renders the page again, and caches it.
     async fn render(&self, request: &PageRequest, tick: u64) -> Option<Sections> {
         let page = render_page(request).await?;
-        let sections: Sections = Arc::new(page.sections.into_iter().map(as_event).collect());
+        let layout = ("layout", Arc::from(format!("event: layout\ndata: [{}]\n\n", page.layout)));
+        let events = page.sections.into_iter().map(as_event).chain([layout]);
+        let sections: Sections = Arc::new(events.collect());
 
         let mut cached = self.cache.lock();
         if cached.len() >= CACHED_PAGES_MAX {
@@ -100,7 +102,6 @@ pub fn stream_updates(request: PageRequest) -> HttpResponse {
     rt::spawn(async move {
         let mut tick = live.tick.clone();
         let mut sent: BTreeMap<&'static str, Arc<str>> = BTreeMap::new();
-        let mut layout = None;
         // Make a browser that loses this coordinator try again soon.
         let mut pending = "retry: 1000\n".to_owned();
 
@@ -118,11 +119,6 @@ pub fn stream_updates(request: PageRequest) -> HttpResponse {
                 live.sections(&request, current_tick).await
             };
             let Some(sections) = sections else { return };
-
-            let ids = Vec::from_iter(sections.iter().map(|(id, _)| *id));
-            if layout.replace(ids.clone()).is_some_and(|earlier| earlier != ids) {
-                pending.push_str("event: layout\ndata: -\n\n");
-            }
 
             let majority = as_event(layout::majority_warning(&request));
             for (id, event) in sections.iter().chain([&majority]) {

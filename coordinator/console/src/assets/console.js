@@ -178,7 +178,11 @@ const listen = () => {
   };
   stream.addEventListener("now", isCurrent);
   // The page has gained or lost a section, as when its job is shared. A reload would lose typed text.
-  stream.addEventListener("layout", () => document.querySelector("form.fields") || location.reload());
+  let layout;
+  stream.addEventListener("layout", ({ data }) => {
+    layout ??= data;
+    if (data !== layout && !document.querySelector("form.fields")) location.reload();
+  });
   // It tries again by itself, but not after a refusal, as when the user has been signed out.
   stream.onerror = () => {
     hasNews = false;

@@ -111,7 +111,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     if let Err(error) = request.check(Right::Read, id.as_str()) {
         let reason = job_labels::reword(request, &error.detail);
         sections.push(("closed", html! { p.note { (reason) } }));
-        return Some(HtmlPage::new(job_labels::title(request, id.as_str()), sections));
+        let page = HtmlPage::new(job_labels::title(request, id.as_str()), sections);
+        return Some(HtmlPage { layout: "closed", ..page });
     }
 
     if spec.stored.is_some() && ["", "results"].contains(&address.get("view")) {
@@ -142,7 +143,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
         _ => return None,
     }
 
-    Some(HtmlPage::new(job_labels::title(request, &name), sections))
+    let layout = if single.is_some() { "one task" } else { "table" };
+    Some(HtmlPage { layout, ..HtmlPage::new(job_labels::title(request, &name), sections) })
 }
 
 /// Renders a stored job's pipeline, and the dependencies between the job's own tasks.

@@ -290,6 +290,8 @@ pub struct RunView {
     pub id: String,
     /// See [`JobView::current_run`].
     pub is_current: bool,
+    /// Whether `--resume` has submitted the run, which may then have another command than the job.
+    pub is_resumed: bool,
     pub state: Reported<JobState>,
     pub pool: String,
     pub priority: i16,

@@ -24,7 +24,7 @@ pub(in crate::stored) async fn remember(
     job: &str,
     observer: Option<&StageObserver>,
 ) {
-    match RecordEntry::for_run(client, job, RECORD_KIND).await {
+    match find_record(client, job).await {
         Ok(entry) => entry.save(&observer),
         Err(error) => {
             note!("warning: `lote wait` cannot check this job: {}", format_error(&error));
@@ -79,7 +79,7 @@ async fn check(client: &Client, run: &str, own: Option<StageObserver>) -> anyhow
 async fn recall(client: &Client, run: &str) -> anyhow::Result<Option<StageObserver>> {
     let view = views::job_patiently(client, run).await?;
     let job = view.retry_of.unwrap_or(view.id);
-    let entry = RecordEntry::for_run(client, &job, RECORD_KIND).await?;
+    let entry = find_record(client, &job).await?;
     let Some(mut observer) = entry.load::<Option<StageObserver>>()?.flatten() else {
         return Ok(None);
     };
@@ -89,6 +89,14 @@ async fn recall(client: &Client, run: &str) -> anyhow::Result<Option<StageObserv
         observer.command.project = fetch_project(client, &job).await.with_context(context)?;
     }
     Ok(Some(observer))
+}
+
+/// The record belongs to the job's last submission. One from the console or from another machine
+/// has none here, and must not be judged by the command before it.
+async fn find_record(client: &Client, job: &str) -> anyhow::Result<RecordEntry> {
+    let runs = views::job_patiently(client, job).await?.runs;
+    let last_resumed = runs.iter().rfind(|run| run.is_resumed);
+    RecordEntry::for_run(client, last_resumed.map_or(job, |run| &run.id), RECORD_KIND).await
 }
 
 /// The project of the job's last submission.

@@ -110,6 +110,7 @@ fn run_view(run: &JobRecord, is_current: bool, may_read: bool) -> RunView {
     RunView {
         id: run.id.to_string(),
         is_current,
+        is_resumed: run.spec.is_resumed,
         state: run.state.into(),
         pool: run.spec.pool.to_string(),
         priority: run.spec.priority,
