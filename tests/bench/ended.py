@@ -173,11 +173,11 @@ def main():
         usage = members.operate("usage", "--by", "job")["usage"]
         assert sum(line["tasks"] for line in usage if line["job"] != "ready") == count
         print(f"`lote usage --by job`: {(time.monotonic() - begun) * 1e3:.0f} ms")
-        if arguments.each:
+        print(f"a page of completed tasks: {page_ms(cluster.batch, 'job-0', 'completed', 1000):.0f} ms")
+        if not arguments.one_by_one:
             # Such a job has ended, and takes no further task.
             return
         cluster.batch.send("POST", "/jobs/job-0/tasks", body={"id": "last", "commandLine": "sleep 1000000"}).expect(201)
-        print(f"a page of completed tasks: {page_ms(cluster.batch, 'job-0', 'completed', 1000):.0f} ms")
         print(f"the one task of a job that is active: {page_ms(cluster.batch, 'job-0', 'active', 1):.0f} ms")
     finally:
         members.end()

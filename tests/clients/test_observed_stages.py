@@ -98,6 +98,16 @@ def test_a_stage_fails_if_a_task_searches_for_the_neighbours_of_its_input(ann):
     ann(stage % ("all", "lote:reads/fq/", "", "cat fq/*.fq"))
 
 
+def test_a_pattern_of_the_line_needs_only_the_files_that_it_matches(ann):
+    ann("lote up --detach; mkdir fq; touch fq/README; for f in {a,b}_R{1,2}; do echo $f >fq/$f.fq; done")
+    stage = "lote make %s --input './fq/{}_R1.fq' --input './fq/{}_R2.fq' --store '{}.all' '%s >{}.all' ::: a b"
+
+    ann(stage % ("pairs", "cat fq/{}_R*.fq | sort"))
+    ann(stage % ("parts", "rm -f fq/{}.part*; split fq/{}_R1.fq fq/{}.part; cat fq/{}.part*"))
+    assert "a task listed `fq`" in ann(stage % ("all", "cat fq/*_R1.fq"), 1)
+    assert "a task listed `fq`" in ann(stage % ("program", "cat fq/{}_R*.fq; ls fq"), 1)
+
+
 def test_in_a_lab_a_stage_fails_if_its_task_may_not_read_what_its_user_can(user):
     with tempfile.TemporaryDirectory() as shared:
         os.chmod(shared, 0o755)

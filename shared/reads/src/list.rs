@@ -101,7 +101,11 @@ pub enum Fact {
     /// The task was not allowed to reach, read or list the path.
     Denied,
     /// The names of the inputs in a subfolder in which the task may have searched for them.
-    InputListing(Vec<Vec<u8>>),
+    InputListing {
+        names: Vec<Vec<u8>>,
+        /// If only shells have listed the folder, the patterns for which they did.
+        patterns: Vec<String>,
+    },
     /// The task has opened this file of its project, which it may have found by a search.
     Opened,
     /// The task has looked for this path of its project in vain, and has then made it.
@@ -189,7 +193,7 @@ impl Entry {
     }
 
     fn needs_carrier(&self) -> bool {
-        matches!(self.fact, Fact::Denied | Fact::InputListing(_) | Fact::Opened | Fact::Created)
+        matches!(self.fact, Fact::Denied | Fact::InputListing { .. } | Fact::Opened | Fact::Created)
     }
 
     pub fn is_sent(&self) -> bool {
@@ -228,7 +232,7 @@ mod tests {
 
     #[test]
     fn later_facts_are_stored_as_ones_that_version_19_knows() {
-        let listing = Fact::InputListing(vec![b"a".to_vec()]);
+        let listing = Fact::InputListing { names: vec![b"a".to_vec()], patterns: Vec::new() };
         let facts = [Fact::Denied, listing, Fact::Opened, Fact::Created];
         let entries = facts.map(|fact| Entry { path: b"in".to_vec(), place: Place::Task, fact });
         let part = ListPart { entries: entries.into(), ..ListPart::default() };

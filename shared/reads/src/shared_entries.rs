@@ -61,7 +61,7 @@ impl SharedEntries {
 fn size(entry: &Entry) -> usize {
     match &entry.fact {
         Fact::Listing(listing) => 1 + listing.names.len(),
-        Fact::InputListing(names) => 1 + names.len(),
+        Fact::InputListing { names, .. } => 1 + names.len(),
         _ => 1,
     }
 }

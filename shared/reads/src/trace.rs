@@ -93,10 +93,10 @@ impl TracedTask<'_> {
         if !entry.is_sent() || entry.fact == Fact::Missing {
             return Some(entry);
         }
-        if let Fact::InputListing(names) = entry.fact {
+        if let Fact::InputListing { names, patterns } = entry.fact {
             let names = self.without_project(&entry.path, names);
             return (!names.is_empty())
-                .then_some(Entry { fact: Fact::InputListing(names), ..entry });
+                .then_some(Entry { fact: Fact::InputListing { names, patterns }, ..entry });
         }
         if entry.place == Place::Task && !self.is_in_project {
             return None;

@@ -111,7 +111,7 @@ pub(crate) fn always_counts(name: &str) -> bool {
 }
 
 /// The word by which code names a variable, or an exported function of bash.
-pub(crate) fn word(name: &str) -> &str {
+pub fn word(name: &str) -> &str {
     name.strip_prefix("BASH_FUNC_").map_or(name, |function| function.trim_end_matches("%%"))
 }
 

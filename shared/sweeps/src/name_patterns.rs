@@ -47,7 +47,8 @@ fn patterns_of(word: &str) -> Vec<String> {
             '/' => pattern.clear(),
             '*' | '?' | '[' | '{' | '$' => {
                 has_wildcard |= WILDCARDS.contains(&letter);
-                if letter == '$' {
+                // `$?` is a number.
+                if letter == '$' && letters.next_if_eq(&'?').is_none() {
                     while letters.next_if(|it| it.is_ascii_alphanumeric() || *it == '_').is_some() {
                     }
                 }
@@ -86,6 +87,7 @@ mod tests {
             ("p='*.a *.b'; ls $p", "*.a *.b p=*.a *.b"),
             ("x=$(cat year=20*/part)", "20* year=20*"),
             ("cat ${f%.*}.idx *.bam", "*.bam"),
+            ("cat *.n; echo $?", "*.n"),
             ("cat a b", ""),
             (". ./steps.sh; cat *.n", ""),
         ] {

@@ -19,6 +19,7 @@ mod operation;
 mod places;
 mod recorder;
 mod resolve;
+mod shell_patterns;
 mod sys;
 mod trace_file;
 

@@ -7,12 +7,14 @@ use crate::TraceSettings;
 use crate::operation::{Access, OpenFlags, Operation, Witness};
 use crate::places::{Area, Places, is_code};
 use crate::resolve::{Resolver, TaskRoot};
+use crate::shell_patterns;
 use libc::pid_t;
 use lote_keeper::observers::messages::TaskDescription;
 use lote_reads::comparison::Found;
 use lote_reads::list::{Entry, Fact, FileContent, Listing, Place};
 use lote_reads::trace::Trace;
 use lote_reads::{disk, python_packages};
+use lote_shared::file_pattern::matches_path;
 use lote_shared::snapshots::index::{parents, split};
 use rustix::fs::Access as Rights;
 use rustix::io::Errno;
@@ -37,6 +39,9 @@ pub struct Recorder {
     young_files: BTreeMap<Vec<u8>, FileContent>,
     /// Like `opened`, for the files in the task's folder.
     opened_in_task: BTreeSet<Vec<u8>>,
+    /// The patterns for which shells have listed each subfolder of the task. They are empty once a
+    /// process may have looked for any name.
+    patterns: BTreeMap<Vec<u8>, BTreeSet<String>>,
     /// The paths of the machine that the task was not allowed to reach, read or list.
     denied: BTreeSet<Vec<u8>>,
     commands: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
@@ -69,7 +74,7 @@ impl Witness for Recorder {
                 self.move_away(thread, source);
                 self.write(thread, target, Access::Link);
             }
-            Operation::List { folder, is_import } => self.list(folder, is_import),
+            Operation::List { folder, is_import } => self.list(thread, folder, is_import),
             // The file was noted when the task opened it.
             Operation::EmptyOpenFile(_) => {}
         }
@@ -103,6 +108,7 @@ impl Recorder {
             opened: BTreeSet::new(),
             young_files: BTreeMap::new(),
             opened_in_task: BTreeSet::new(),
+            patterns: BTreeMap::new(),
             denied: BTreeSet::new(),
             commands: BTreeMap::new(),
             version: 0,
@@ -269,10 +275,13 @@ impl Recorder {
     }
 
     /// `folder` has no links in it.
-    fn list(&mut self, folder: &[u8], is_import: bool) {
+    fn list(&mut self, thread: pid_t, folder: &[u8], is_import: bool) {
         let Some((area, listed)) = self.places.classify(folder) else { return };
         if area == Area::System || !folder.starts_with(b"/") {
             return;
+        }
+        if area == Area::Task && !listed.is_empty() && !is_import {
+            self.note_patterns(thread, listed);
         }
         if self.listings.get(listed).is_some_and(|(_, known)| is_import || !known.is_import) {
             return;
@@ -281,6 +290,22 @@ impl Recorder {
         if let Ok(names) = disk::list(&self.path(folder)) {
             let place = self.place(area, folder);
             self.listings.insert(listed.to_vec(), (place, Listing { names, is_import }));
+            self.version += 1;
+        }
+    }
+
+    fn note_patterns(&mut self, thread: pid_t, folder: &[u8]) {
+        let known = self.patterns.get(folder);
+        if known.is_some_and(BTreeSet::is_empty) {
+            return;
+        }
+
+        let mut patterns = BTreeSet::from_iter(shell_patterns::find(thread));
+        if !patterns.is_empty() {
+            patterns.extend(known.into_iter().flatten().cloned());
+        }
+        if known != Some(&patterns) {
+            self.patterns.insert(folder.to_vec(), patterns);
             self.version += 1;
         }
     }
@@ -350,7 +375,19 @@ impl Recorder {
             written.is_none_or(|written| written.before != Found::Missing)
         };
         let sent: BTreeSet<Vec<u8>> = names.iter().filter(was_sent).cloned().collect();
-        (!sent.is_empty()).then(|| Fact::InputListing(sent.into_iter().collect()))
+        if sent.is_empty() {
+            return None;
+        }
+
+        // Without a match, the shell may have got its pattern from a file or a command.
+        let mut patterns = Vec::from_iter(self.patterns.get(folder).into_iter().flatten().cloned());
+        let is_matched = |name: &Vec<u8>| {
+            patterns.iter().any(|pattern| matches_path(pattern, &String::from_utf8_lossy(name)))
+        };
+        if !names.iter().any(is_matched) {
+            patterns.clear();
+        }
+        Some(Fact::InputListing { names: sent.into_iter().collect(), patterns })
     }
 
     /// Whether the task has made this path of its folder or project, and not as a temporary one.

@@ -3,7 +3,8 @@
 //! A file counts if the task has looked for it in vain. A listing does not show what the task was
 //! looking for, so the rule depends on the folder:
 //!
-//! * In a subfolder of the user's own folder, every file counts, because a shell would see it.
+//! * In a subfolder of the user's own folder, every file counts, because a shell would see it. If
+//!   only a line's shell has listed the folder, only the matches of its patterns do.
 //! * Elsewhere, tasks list their folders to find the inputs that they were given. So only a
 //!   *neighbour* counts: a file that no task gets, in a folder from which tasks get single files.
 //!   In a subfolder, it is enough that it has the ending of such an input. Otherwise the user's
@@ -15,6 +16,7 @@ use super::paths::{Location, PathComparison, is_by_product_name};
 use super::unsent_files::{is_unseen, suspect_file};
 use super::{Change, Found, LocalFiles, Origin, PartFindings, WRONG_FILES_MAX};
 use crate::list::{Entry, Fact, Listing, ending};
+use lote_shared::file_pattern::matches_path;
 use lote_shared::snapshots::index::as_path;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +56,7 @@ impl PathComparison<'_> {
                     let missing = Entry { path: name.into(), ..entry.clone() };
                     findings.changes.add(self.find_missed(source, &missing, origin, files));
                 }
-                Fact::InputListing(seen) => {
+                Fact::InputListing { names: seen, patterns } => {
                     let mut known = self.neighbours.expected.borrow_mut();
                     let expected = known
                         .entry((position, name.to_owned()))
@@ -62,6 +64,7 @@ impl PathComparison<'_> {
 
                     let seen: BTreeSet<&[u8]> = seen.iter().map(Vec::as_slice).collect();
                     let unseen = expected.iter().filter(|path| !seen.contains(file_name(path)));
+                    let unseen = unseen.filter(|path| is_wanted(patterns, file_name(path)));
                     let unseen = unseen.take(WRONG_FILES_MAX).cloned();
                     findings.changes.add(unseen.map(Change::Unlisted));
                 }
@@ -209,6 +212,12 @@ impl PathComparison<'_> {
         let local = self.surroundings.folder.join(&destination);
         self.is_in_project(&local) || self.command.is_some_and(|it| it.files.contains(&local))
     }
+}
+
+/// A listing without patterns may have been a search for any name.
+fn is_wanted(patterns: &[String], name: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(name);
+    patterns.is_empty() || patterns.iter().any(|pattern| matches_path(pattern, &name))
 }
 
 fn file_name(path: &Path) -> &[u8] {

@@ -159,7 +159,7 @@ impl PathComparison<'_> {
             }
             (Fact::Denied, _) => return self.judge_denial(path, files),
             _ if !entry.is_sent() && is_database_index(&path, files) => true,
-            (Fact::InputListing(_), _) => true,
+            (Fact::InputListing { .. }, _) => true,
             (Fact::ScratchListing(listing), found) => {
                 if found == Found::Folder {
                     self.find_unsent_files(listing, &path, files, findings);

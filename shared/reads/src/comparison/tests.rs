@@ -451,12 +451,22 @@ fn a_listing_of_a_folder_of_local_inputs_lacks_its_other_files() {
         ("a1", "m/fq/a1", "/p/fq", false),
         ("a1", "m/fq/a1", "/p/fq/a2", false),
     ] {
-        let mut stage = Stage::new(&files, &[("fq", Fact::InputListing(names(seen, false).names))]);
+        let mut stage = Stage::new(&files, &[("fq", input_listing(seen, &[]))]);
         stage.set_inputs(inputs, "");
         stage.surroundings.ignored.push(ignored.into());
 
         let expected = is_lacked.then(|| Change::Unlisted("/p/fq/a2".into()));
         assert_eq!(stage.change(), expected, "{seen} {inputs} {ignored}");
+    }
+}
+
+#[test]
+fn a_shells_listing_lacks_only_what_its_patterns_match() {
+    let files = [("/p/fq/a1", ""), ("/p/fq/a2", "")];
+    for (pattern, is_lacked) in [("a*", true), ("*1", false)] {
+        let mut stage = Stage::new(&files, &[("fq", input_listing("a1", &[pattern]))]);
+        stage.set_inputs("m/fq/a1", "");
+        assert_eq!(stage.change().is_some(), is_lacked, "{pattern}");
     }
 }
 
@@ -488,7 +498,7 @@ fn a_listing_of_the_top_folder_lacks_what_no_task_gets_if_the_code_has_a_pattern
 #[test]
 fn a_task_lacks_the_stored_files_that_it_has_searched_for() {
     let stored = "fq/.git/HEAD fq/a1.fq fq/a2.fq fq/a.log fq/b/1.fq fq/c/1.fq";
-    let listing = |seen| Fact::InputListing(names(seen, false).names);
+    let listing = |seen| input_listing(seen, &[]);
     for (inputs, path, fact, lacked) in [
         ("c/fq/a1.fq", "fq", listing("a1.fq"), Some("lote:c/fq/a2.fq")),
         ("in=lote:c/fq/a1.fq", "in/fq", listing("a1.fq"), Some("lote:c/fq/a2.fq")),
@@ -648,4 +658,9 @@ fn the_index_beside_a_database_does_not_count() {
     for (path, counts) in [("/d/db-shm", false), ("/d/db-wal", true), ("/d/a-shm", true)] {
         assert_eq!(Stage::new(&files, &[(path, file("one"))]).change().is_some(), counts, "{path}");
     }
+}
+
+fn input_listing(seen: &str, patterns: &[&str]) -> Fact {
+    let patterns = patterns.iter().map(|pattern| (*pattern).to_owned()).collect();
+    Fact::InputListing { names: names(seen, false).names, patterns }
 }

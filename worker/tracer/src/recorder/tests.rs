@@ -113,7 +113,7 @@ fn what_the_task_misses_in_its_own_folder_is_recorded_while_that_lasts() {
     task.write("new");
     fs::create_dir(as_path(&task.path("new"))).unwrap();
     task.read("new/rate");
-    task.recorder.list(&task.path("new"), false);
+    task.recorder.list(0, &task.path("new"), false);
     assert_eq!(task.entries(), "~/new/rate:Missing ~/new:Listing ~/new:Written");
 
     fs::remove_dir(as_path(&task.path("new"))).unwrap();
@@ -169,8 +169,8 @@ fn a_subfolder_is_listed_by_name_unless_the_task_has_made_all_its_files() {
     }
     fs::write(as_path(&task.path("worker/wd/in/a")), "").unwrap();
 
-    task.recorder.list(&task.path("worker/wd/in"), false);
-    task.recorder.list(&task.path("worker/wd/own"), false);
+    task.recorder.list(0, &task.path("worker/wd/in"), false);
+    task.recorder.list(0, &task.path("worker/wd/own"), false);
     assert_eq!(task.entries(), "in:InputListing in:Listing own:Listing");
 }
 
@@ -196,6 +196,6 @@ fn a_file_is_marked_as_opened_only_if_a_search_may_have_found_it() {
     task.recorder.read_content(1, &task.path("worker/wd/input"), Access::Look);
     assert_eq!(task.entries(), "input:Present");
 
-    task.recorder.list(&task.path("worker/wd"), false);
+    task.recorder.list(0, &task.path("worker/wd"), false);
     assert_eq!(task.entries(), "input:Present input:Opened :Listing");
 }
