@@ -223,6 +223,12 @@ def test_an_emptied_result_does_not_pass_for_a_finished_one(project):
     assert (project.ran(f"--fresh {guarded}"), project.words("out")) == (1, "whole")
 
 
+@pytest.mark.skipif(not shutil.which("strace"), reason="no strace")
+def test_a_result_that_is_too_large_to_hash_is_synced_before_it_counts(project):
+    calls = project("strace -f -y -e trace=fsync,rename,renameat,renameat2 lote make big 'truncate -s 300M big'")
+    assert calls.index("/big>)") < calls.rindex(".lote-make/record")
+
+
 def test_skipped_tasks_leave_nothing_for_a_later_stage(project):
     add_texts(project)
     picky = stage("count", "wc -w < {} > out/{/.}.n; grep -q no {}", "--each 'texts/*.txt'")

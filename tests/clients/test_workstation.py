@@ -137,3 +137,13 @@ def test_a_second_machine_only_adds(ann):
     assert ann("cat ran notices") == "desk\nnightly:job-1: 0 succeeded, 1 failed\n"
     for command in ("list", "show nightly"):
         assert "nightly:job-1 has completed with a failure" in ann(f"lote schedule {command}")
+
+
+def test_a_restored_queue_keeps_its_options_and_its_stages(ann):
+    stage = "lote make stage --store r 'echo $HOME >r'"
+    ann(f"lote up --detach --cores 1; {stage}; lote backup ~/backup; lote down; rm -r ~/{QUEUE}")
+    ann(f"lote restore ~/backup --data-dir ~/{QUEUE}; lote up --detach")
+
+    assert "0 to run" in ann(stage)
+    (host,) = json.loads(ann("lote status --output json"))["hosts"]
+    assert (host["name"], host["cores"]) == ("desk", 1)
