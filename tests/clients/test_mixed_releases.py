@@ -43,5 +43,7 @@ def test_nothing_runs_that_an_old_coordinator_or_keeper_cannot_follow(ann, gate)
     assert "lote host drain" in ann(stage, 1)
     assert ann("ls") == ""
 
+    old_keeper = ann("pgrep -of '[l]ote.* keeper'").strip()
     gate.open()
-    wait_for("a new keeper", lambda: "1 succeeded" in ann(f"{stage} || true"))
+    wait_for("the end of the old keeper", lambda: old_keeper not in ann("pgrep -f '[l]ote.* keeper' || true").split())
+    assert "1 succeeded" in ann(stage)
