@@ -99,12 +99,12 @@ def test_a_retry_that_needs_a_terminal_is_shown_as_its_command(cluster, folder, 
 
 def test_an_open_page_follows_the_sharing_of_its_job(people, gate, visit):
     anna, ben = people
-    ben.submit("--id his --array 1-2", gate.wait)
-    page = settled(visit(link(anna)), "/jobs/his")
+    ben.submit("--id opened --array 1-2", gate.wait)
+    page = settled(visit(link(anna)), "/jobs/opened")
     expect(page.locator("#closed")).to_have_count(1)
 
-    ben.ok("job set his --share true")
+    ben.ok("job set opened --share true")
     expect(page.locator("#tasks tbody tr")).not_to_have_count(0)
-    ben.ok("job set his --share false")
+    ben.ok("job set opened --share false")
     with promise(RIGHTS_ARE_KEPT):
         expect(page.locator("#tasks")).to_have_count(0)

@@ -147,7 +147,7 @@ pub fn respond(
                     }
                 }
                 section id=(majority.id) { (majority.html) }
-                main #main {
+                main #main data-layout=(page.layout) {
                     @if tab == "cluster" {
                         nav.tabs aria-label="Views of the machines" {
                             @for (path, name) in MACHINE_VIEWS {

@@ -72,7 +72,8 @@ impl LiveUpdates {
     /// Renders the page again, and caches it.
     async fn render(&self, request: &PageRequest, tick: u64) -> Option<Sections> {
         let page = render_page(request).await?;
-        let layout = ("layout", Arc::from(format!("event: layout\ndata: [{}]\n\n", page.layout)));
+        let layout =
+            ("layout", Arc::from(format!("event: layout\ndata: {}\n\n", json!(page.layout))));
         let events = page.sections.into_iter().map(as_event).chain([layout]);
         let sections: Sections = Arc::new(events.collect());
 

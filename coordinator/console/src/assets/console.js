@@ -178,10 +178,9 @@ const listen = () => {
   };
   stream.addEventListener("now", isCurrent);
   // The page has gained or lost a section, as when its job is shared. A reload would lose typed text.
-  let layout;
   stream.addEventListener("layout", ({ data }) => {
-    layout ??= data;
-    if (data !== layout && !document.querySelector("form.fields")) location.reload();
+    const isChanged = JSON.parse(data) !== document.getElementById("main").dataset.layout;
+    if (isChanged && !document.querySelector("form.fields")) location.reload();
   });
   // It tries again by itself, but not after a refusal, as when the user has been signed out.
   stream.onerror = () => {
