@@ -186,6 +186,20 @@ def test_a_pattern_that_matches_its_own_former_result_stops_the_stage(project):
     assert (project.ran(f"--fresh {sizes}"), project.words("sizes.txt")) == (1, "3 a.txt")
 
 
+def test_a_pattern_from_a_file_or_a_function_finds_a_new_file(project):
+    project("mkdir d; echo i >d/a.idx; echo a >d/a.fq; echo 'd/*.fq' >patterns")
+    lines = {"file": "cat d/*.idx $(cat patterns)", "function": "{ cat d/*.idx; reads; }", "plain": "cat d/*.idx"}
+
+    def ran() -> list[int]:
+        make = "reads() { cat d/*.fq; }; export -f reads; lote make --output json"
+        answers = [project(f"{make} {stage(name, f'{line} > {name}.out')} 2>/dev/null") for name, line in lines.items()]
+        return [json.loads(answer)["submitted"] for answer in answers]
+
+    assert (ran(), ran()) == ([1, 1, 1], [0, 0, 0])
+    project("echo b >d/b.fq")
+    assert (ran(), project.words("file.out"), project.words("function.out")) == ([1, 1, 0], "i a b", "i a b")
+
+
 def test_a_rerun_may_match_what_it_has_rewritten_and_touch_a_shared_file(project):
     add_texts(project)
     merge = stage("merge", "cp texts/*.txt out/; cat out/*.txt > all")

@@ -1,5 +1,6 @@
 //! Which variables can make a task run again. No tracer sees a program read one.
 
+use crate::words::{self, Edges};
 use lote_types::model::files::result_stamp::Digest;
 
 /// These differ between two logins of the same user.
@@ -108,6 +109,15 @@ pub(crate) fn counts_only_in_own_code(name: &str) -> bool {
 /// The C library reads these for every program.
 pub(crate) fn always_counts(name: &str) -> bool {
     is_locale(name) || matches!(name, "TZ" | "LD_LIBRARY_PATH" | "LD_PRELOAD")
+}
+
+/// Whether a variable holds an exported function of bash.
+pub fn is_function(name: &str) -> bool {
+    word(name) != name
+}
+
+pub fn is_named(name: &str, code: &str) -> bool {
+    words::find(code.as_bytes(), &[word(name)], Edges::Identifier).is_some()
 }
 
 /// The word by which code names a variable, or an exported function of bash.

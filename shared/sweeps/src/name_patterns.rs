@@ -7,20 +7,28 @@ use crate::shell_line::ShellLine;
 use std::collections::BTreeSet;
 
 /// After one of these, the shell may expand patterns that the line does not have, or in other ways.
-const OPAQUE_COMMANDS: [&str; 4] = [".", "eval", "shopt", "source"];
+const OPAQUE_COMMANDS: [&str; 8] =
+    [".", "compgen", "eval", "mapfile", "read", "readarray", "shopt", "source"];
 const WILDCARDS: [char; 3] = ['*', '?', '['];
 
-/// Returns a pattern for each part of a path that has a wildcard. It returns none if the shell may
-/// look for any name. `values` are those of the variables that the line reads.
-pub fn find(line: &str, values: &[String]) -> Vec<String> {
-    let line = ShellLine::parse_filled(line);
+#[derive(Debug)]
+pub struct NamePatterns {
+    /// One for each part of a path that has a wildcard.
+    pub patterns: Vec<String>,
+    /// False if the shell may get further patterns from a file or from the output of a command.
+    pub is_complete: bool,
+}
+
+/// `values` are those of the variables that the line reads.
+pub fn find(text: &str, values: &[String]) -> NamePatterns {
+    let line = ShellLine::parse_filled(text);
     let is_opaque = |command: &Vec<String>| {
-        let program = command.iter().find(|word| !word.contains('='));
+        let program = command.iter().find(|word| !word.contains('=') && !is_prefix(word));
         program.is_some_and(|program| OPAQUE_COMMANDS.contains(&program.as_str()))
     };
-    if !line.has_known_structure() || line.commands().iter().any(is_opaque) {
-        return Vec::new();
-    }
+    let has_substitution = text.contains("$(") || text.contains('`');
+    let is_complete =
+        line.has_known_structure() && !has_substitution && !line.commands().iter().any(is_opaque);
 
     let mut patterns = BTreeSet::new();
     let words = line.words().chain(values);
@@ -32,7 +40,12 @@ pub fn find(line: &str, values: &[String]) -> Vec<String> {
             patterns.extend(patterns_of(text));
         }
     }
-    patterns.into_iter().collect()
+    NamePatterns { patterns: patterns.into_iter().collect(), is_complete }
+}
+
+/// Whether the shell runs the rest of a command with this first word itself.
+fn is_prefix(word: &str) -> bool {
+    matches!(word, "builtin" | "command" | "time") || word.starts_with('-')
 }
 
 fn patterns_of(word: &str) -> Vec<String> {
@@ -89,10 +102,25 @@ mod tests {
             ("cat ${f%.*}.idx *.bam", "*.bam"),
             ("cat *.n; echo $?", "*.n"),
             ("cat a b", ""),
-            (". ./steps.sh; cat *.n", ""),
+            (". ./steps.sh; cat *.n", "*.n"),
         ] {
-            assert_eq!(find(line, &[]).join(" "), expected, "{line}");
+            assert_eq!(find(line, &[]).patterns.join(" "), expected, "{line}");
         }
-        assert_eq!(find("cat $FILES", &["in/*.txt".to_owned()]), ["*.txt"]);
+        assert_eq!(find("cat $FILES", &["in/*.txt".to_owned()]).patterns, ["*.txt"]);
+    }
+
+    #[test]
+    fn the_patterns_are_complete_unless_the_shell_may_get_others() {
+        for (line, expected) in [
+            ("cat *.idx $FILES", true),
+            ("grep -l read *.idx", true),
+            ("cat *.idx $(cat patterns)", false),
+            ("cat *.idx `cat patterns`", false),
+            ("IFS= read -r more <patterns; cat *.idx $more", false),
+            ("time -p read -r more <patterns; cat *.idx $more", false),
+            (". ./steps.sh; cat *.idx", false),
+        ] {
+            assert_eq!(find(line, &[]).is_complete, expected, "{line}");
+        }
     }
 }

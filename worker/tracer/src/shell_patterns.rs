@@ -2,13 +2,8 @@
 
 use libc::pid_t;
 use lote_reads::variables;
-use lote_reads::words::{self, Edges};
 use lote_sweeps::name_patterns;
-use lote_sweeps::shell_line::ShellLine;
 use std::fs;
-
-/// These commands assign what they read to variables.
-const READING_COMMANDS: [&str; 3] = ["mapfile", "read", "readarray"];
 
 /// Returns no pattern if the process may look for any name.
 pub fn find(thread: pid_t) -> Vec<String> {
@@ -28,27 +23,16 @@ pub fn find(thread: pid_t) -> Vec<String> {
 }
 
 fn find_in_line(line: &str, parameters: &[String], environment: &[String]) -> Vec<String> {
-    let is_named = |(name, _): &(&str, &str)| {
-        words::find(line.as_bytes(), &[variables::word(name)], Edges::Identifier).is_some()
-    };
     let variables = environment.iter().filter_map(|it| it.split_once('='));
-    let named: Vec<(&str, &str)> = variables.filter(is_named).collect();
-
-    let calls_function = named.iter().any(|(name, _)| name.starts_with("BASH_FUNC_"));
-    if calls_function || may_read_a_pattern(line) {
+    let named = Vec::from_iter(variables.filter(|(name, _)| variables::is_named(name, line)));
+    if named.iter().any(|(name, _)| variables::is_function(name)) {
         return Vec::new();
     }
 
     let values = named.iter().map(|(_, value)| (*value).to_owned());
-    name_patterns::find(line, &Vec::from_iter(values.chain(parameters.iter().cloned())))
-}
-
-/// Whether a file or the output of a command may give the shell a pattern that the line lacks.
-fn may_read_a_pattern(line: &str) -> bool {
-    let is_reading = |word: &String| READING_COMMANDS.contains(&word.as_str());
-    line.contains("$(")
-        || line.contains('`')
-        || ShellLine::parse_filled(line).commands().iter().flatten().any(is_reading)
+    let values = Vec::from_iter(values.chain(parameters.iter().cloned()));
+    let found = name_patterns::find(line, &values);
+    if found.is_complete { found.patterns } else { Vec::new() }
 }
 
 #[cfg(test)]
@@ -62,8 +46,6 @@ mod tests {
             ("cat *.idx", "*.idx"),
             ("cat *.idx $FILES", "*.fq *.idx"),
             ("cat *.idx $(cat patterns)", ""),
-            ("cat *.idx `cat patterns`", ""),
-            ("IFS= read -r more <patterns; cat *.idx $more", ""),
             ("cat *.idx; outer", ""),
         ] {
             assert_eq!(find_in_line(line, &[], &environment).join(" "), expected, "{line}");

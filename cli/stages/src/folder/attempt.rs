@@ -24,6 +24,8 @@ pub struct JobContext<'a> {
     pub moved_to: Option<FilePath>,
     /// Gives the values of the user's variables that a line names.
     pub find_values: &'a dyn Fn(&str) -> Vec<String>,
+    /// Whether a line names one of the user's exported functions.
+    pub calls_function: &'a dyn Fn(&str) -> bool,
 }
 
 #[derive(Default)]
@@ -136,6 +138,9 @@ impl Attempt {
                 continue;
             }
 
+            // Other programs keep adding names to these, which the line's patterns do not match.
+            let is_volatile = journal.temporary_folders.contains(folder)
+                || (journal.is_in_user_cache(folder) && !route.is_from_folder);
             // Other programs may look at a folder as an import does.
             let has_code = folder.is_empty() || code_folders.contains(&folder[..]);
             let purpose = match lister {
@@ -144,18 +149,20 @@ impl Attempt {
                 }
                 Lister::PythonImport if has_code => ListingPurpose::PythonImport,
                 Lister::Shell => {
-                    // Without a match, the pattern may have come from a file or a command.
-                    let patterns =
-                        ListingPurpose::Patterns(name_patterns::find(line.text, &line.values));
-                    let has_match = names.iter().any(|name| patterns.counts(name));
-                    if has_match { patterns } else { ListingPurpose::Any }
+                    let found = name_patterns::find(line.text, &line.values);
+                    let is_complete = found.is_complete && !(job.calls_function)(line.text);
+                    let purpose = if is_complete || is_volatile {
+                        ListingPurpose::Patterns(found.patterns)
+                    } else {
+                        ListingPurpose::PatternsOrAny(found.patterns)
+                    };
+
+                    let mut counted = names.iter().filter(|name| purpose.counts(name));
+                    let has_match = counted.any(|name| purpose.has_pattern_for(name));
+                    if has_match { purpose } else { ListingPurpose::Any }
                 }
                 _ => ListingPurpose::Any,
             };
-
-            // Other programs keep adding names to these, which the line's patterns do not match.
-            let is_volatile = journal.temporary_folders.contains(folder)
-                || (journal.is_in_user_cache(folder) && !route.is_from_folder);
             if is_volatile && !matches!(purpose, ListingPurpose::Patterns(_)) {
                 continue;
             }

@@ -7,7 +7,7 @@
 use super::attempt::Attempt;
 use super::files::FolderFiles;
 use super::paths::{FilePath, parents};
-use super::record::{Content, ListingPurpose, Outcome, Reads, Run, WriteKind, Written};
+use super::record::{Content, Outcome, Reads, Run, WriteKind, Written};
 use lote_shared::snapshots::index::split;
 use std::collections::BTreeSet;
 
@@ -145,7 +145,7 @@ impl<'a> Succession<'a> {
     fn is_matched_by_shell(&self, path: &[u8]) -> bool {
         let (folder, name) = split(path);
         self.attempt.reads.listings.get(folder).is_some_and(|listing| {
-            matches!(listing.purpose, ListingPurpose::Patterns(_)) && listing.names.contains(name)
+            listing.purpose.has_pattern_for(name) && listing.names.contains(name)
         })
     }
 }

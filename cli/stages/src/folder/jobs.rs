@@ -196,6 +196,7 @@ fn describe<'a>(
         submitted: job.submitted,
         moved_to: record.former_root(job.last_serial).map(|_| record.root().to_vec()),
         find_values: &find_values,
+        calls_function: &calls_function,
     }
 }
 
@@ -208,6 +209,11 @@ fn own_machine_ids() -> [String; 2] {
 fn find_values(line: &str) -> Vec<String> {
     let names = find_variables(line).into_iter().filter(|name| variables::may_count(name));
     names.filter_map(|name| std::env::var(name).ok()).collect()
+}
+
+fn calls_function(line: &str) -> bool {
+    let mut names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    names.any(|name| variables::is_function(&name) && variables::is_named(&name, line))
 }
 
 /// Settles the jobs of killed commands that have ended. A job whose cluster cannot be asked now

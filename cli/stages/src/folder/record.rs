@@ -172,6 +172,8 @@ pub enum ListingPurpose {
     PythonImport,
     /// The line's own shell was looking for the names that match one of these.
     Patterns(Vec<String>),
+    /// The same, but it may have got further patterns from a file, a command or a function.
+    PatternsOrAny(Vec<String>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -415,12 +417,19 @@ impl ListingPurpose {
             || is_by_product_name(name);
         match self {
             _ if is_left_out => false,
-            ListingPurpose::Any => true,
+            ListingPurpose::Any | ListingPurpose::PatternsOrAny(_) => true,
             ListingPurpose::PythonImport => {
                 let endings: [&[u8]; 4] = [b".py", b".pyc", b".so", b".pth"];
                 !name.contains(&b'.') || endings.iter().any(|ending| name.ends_with(ending))
             }
-            ListingPurpose::Patterns(patterns) => {
+            ListingPurpose::Patterns(_) => self.has_pattern_for(name),
+        }
+    }
+
+    pub fn has_pattern_for(&self, name: &[u8]) -> bool {
+        match self {
+            ListingPurpose::Any | ListingPurpose::PythonImport => false,
+            ListingPurpose::Patterns(patterns) | ListingPurpose::PatternsOrAny(patterns) => {
                 let name = String::from_utf8_lossy(name);
                 patterns.iter().any(|pattern| matches_path(pattern, &name))
             }

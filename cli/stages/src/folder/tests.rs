@@ -163,6 +163,7 @@ impl Project {
             submitted: Timestamp(0),
             moved_to: None,
             find_values: &|_| self.values.clone(),
+            calls_function: &|_| false,
         };
         let end = JobEnd { was_followed: true, ..JobEnd::default() };
         let Ok(()) = settle(&mut self.record, name, &end, &context, |_| {

@@ -266,7 +266,7 @@ fn find_name_patterns(
     // A list may have a line for each task, and parsing takes time.
     for text in texts.iter().filter(|text| text.contains(['*', '?', '[', '$'])) {
         let values = find_variables(text).into_iter().filter_map(|name| environment.get(name));
-        patterns.extend(name_patterns::find(text, &Vec::from_iter(values.cloned())));
+        patterns.extend(name_patterns::find(text, &Vec::from_iter(values.cloned())).patterns);
     }
     patterns
 }
