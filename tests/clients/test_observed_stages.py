@@ -89,7 +89,8 @@ def test_a_stage_fails_if_a_task_searches_for_the_neighbours_of_its_input(ann):
     stage = "lote make %s --each '%s' --store '{.}.all' %s '%s >{.}.all'"
 
     assert "not sent your file `fq/a_R2.fq`" in ann(stage % ("mates", "fq/*_R1.fq", "", "cat {} fq/a_R*.fq"), 1)
-    assert "looked for `a_R2.fq`" in ann("cd fq; " + stage % ("top", "*_R1.fq", "", "cat a_R*.fq"), 1)
+    for name, line in [("top", "cat a_R*.fq"), ("prefix", "s=a; cat ${s}_*"), ("bare", "s=a_R; cat $s*")]:
+        assert "looked for `a_R2.fq`" in ann("cd fq; " + stage % (name, "*_R1.fq", "", line), 1)
 
     ann("lote storage cp fq lote:reads/fq; rm -r fq")
     for name, line in [("listed", "cat fq/a_R*"), ("probed", "(cat fq/a_R2.fq || true)")]:

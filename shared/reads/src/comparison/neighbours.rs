@@ -31,7 +31,15 @@ type SourceFolder = (usize, String);
 pub(super) struct KnownNeighbours {
     /// The files that a listing of each subfolder should have shown.
     expected: RefCell<BTreeMap<SourceFolder, Vec<PathBuf>>>,
-    suspects: RefCell<BTreeMap<(SourceFolder, Listing), Suspects>>,
+    wanted: RefCell<BTreeMap<(SourceFolder, Listing), WantedNeighbours>>,
+}
+
+/// The neighbours that a listing may have been meant to find.
+#[derive(Default)]
+struct WantedNeighbours {
+    /// Those that a pattern of the line matches.
+    matched: Vec<Change>,
+    suspects: Suspects,
 }
 
 struct Neighbour {
@@ -69,11 +77,12 @@ impl PathComparison<'_> {
                     findings.changes.add(unseen.map(Change::Unlisted));
                 }
                 Fact::ScratchListing(listing) => {
-                    let mut known = self.neighbours.suspects.borrow_mut();
-                    let suspects = known
+                    let mut known = self.neighbours.wanted.borrow_mut();
+                    let wanted = known
                         .entry(((position, name.to_owned()), listing.clone()))
-                        .or_insert_with(|| self.suspect_neighbours(source, name, listing, files));
-                    findings.suspects.extend(suspects.clone());
+                        .or_insert_with(|| self.wanted_neighbours(source, name, listing, files));
+                    findings.changes.add(wanted.matched.iter().take(WRONG_FILES_MAX).cloned());
+                    findings.suspects.extend(wanted.suspects.clone());
                 }
                 _ => {}
             }
@@ -143,24 +152,27 @@ impl PathComparison<'_> {
         paths
     }
 
-    fn suspect_neighbours(
+    fn wanted_neighbours(
         &self,
         source: &InputSource,
         folder: &str,
         listing: &Listing,
         files: &mut dyn LocalFiles,
-    ) -> Suspects {
-        let mut suspects = Suspects::default();
+    ) -> WantedNeighbours {
+        // The remedy for `Unlisted` is to ignore the folder, which may be the user's own.
+        let to_change = if source.container.is_some() { Change::Unlisted } else { Change::Lacked };
+
+        let mut wanted = WantedNeighbours::default();
         for Neighbour { path, has_ending_of_input } in self.find_neighbours(source, folder, files) {
             let name = file_name(&path);
-            if is_unseen(listing, name) || (has_ending_of_input && !listing.is_import) {
-                // The remedy for `Unlisted` is to ignore the folder, which may be the user's own.
-                let change =
-                    if source.container.is_some() { Change::Unlisted } else { Change::Lacked };
-                suspect_file(listing, name, &change(path.clone()), &mut suspects);
+            let is_like_input = has_ending_of_input && !listing.is_import;
+            if is_like_input && self.matching_patterns(name).next().is_some() {
+                wanted.matched.push(to_change(path));
+            } else if is_like_input || is_unseen(listing, name) {
+                suspect_file(listing, name, &to_change(path.clone()), &mut wanted.suspects);
             }
         }
-        suspects
+        wanted
     }
 
     fn find_neighbours(

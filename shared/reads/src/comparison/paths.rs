@@ -216,9 +216,14 @@ impl PathComparison<'_> {
 
     /// `*` does not count, because it also matches the temporary files of other programs.
     fn matches_pattern_of_line(&self, name: &[u8]) -> bool {
-        let name = String::from_utf8_lossy(name);
-        let mut patterns = self.command.iter().flat_map(|command| &command.name_patterns);
-        patterns.any(|pattern| pattern != "*" && matches_path(pattern, &name))
+        self.matching_patterns(name).any(|pattern| pattern != "*")
+    }
+
+    /// The patterns of the line that match a name.
+    pub fn matching_patterns(&self, name: &[u8]) -> impl Iterator<Item = &String> {
+        let name = String::from_utf8_lossy(name).into_owned();
+        let patterns = self.command.iter().flat_map(|command| &command.name_patterns);
+        patterns.filter(move |pattern| matches_path(pattern, &name))
     }
 
     /// The results of other stages are files like any others.
