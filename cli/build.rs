@@ -1,6 +1,6 @@
 //! Names this build by its version, commit and commit date: `0.11.0+0123abcd.20270105`, with
 //! `.changed` appended if the sources have uncommitted changes. Without git, as in a source
-//! archive, the name is only the version.
+//! archive, the name is only the version. It also makes an unoptimised `lote` start faster.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,6 +12,13 @@ const SOURCES: [&str; 6] =
 fn main() {
     SOURCES.iter().for_each(|path| println!("cargo::rerun-if-changed={path}"));
     println!("cargo::rustc-env=LOTE_BUILD={}", build_name());
+
+    // The loader would spend half of an unoptimised command's time on its 650 000 relocations, and
+    // the tests run tens of thousands of commands. Optimised builds keep their random addresses.
+    let is = |name, expected| std::env::var(name).is_ok_and(|value| value == expected);
+    if is("OPT_LEVEL", "0") && is("CARGO_CFG_TARGET_ENV", "gnu") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
 }
 
 fn build_name() -> String {
