@@ -6,7 +6,7 @@
 //! changes.
 
 use crate::pytest::Pytest;
-use crate::selection::{LONG_CLIENT_TESTS, NEWEST_SDK_TESTS, SHORT_CLIENT_TESTS};
+use crate::selection::{NEWEST_SDK_TESTS, SHORT_CLIENT_TESTS, long_client_tests};
 use crate::steps::Steps;
 use crate::workspace::{self, cargo, root, target};
 use crate::{conformance, package};
@@ -74,7 +74,7 @@ pub fn short(steps: &mut Steps) {
 /// Runs the tests that CI adds to the short suite.
 pub fn rest_of_ci(steps: &mut Steps) {
     let tools = TestTools::quick_to_install(steps);
-    let excluded = SHORT_CLIENT_TESTS.iter().chain(LONG_CLIENT_TESTS);
+    let excluded = SHORT_CLIENT_TESTS.iter().copied().chain(long_client_tests());
     let deselections = excluded.map(|test| format!("--deselect={test}"));
     run_for_conformance(steps, OLDEST, OLDEST, &tools, deselections.collect());
 

@@ -60,25 +60,21 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_azure_names.py::test_a_program_with_built_in_names_gets_its_results",
     "test_azure_names.py::test_secrets_and_tokens_stay_where_they_belong",
     "test_azure_names.py::test_the_command_keeps_its_exit_code_and_its_jobs_get_the_earlier_variables",
-    "test_azure_names.py::test_java_reaches_the_cluster_unless_its_user_has_other_settings",
     "test_azure_names.py::test_a_client_without_tunnels_finds_the_linked_storage_and_only_its_own_key",
-    "test_azure_names.py::test_a_container_gets_the_names_only_in_the_machines_network",
     "test_azure_names.py::test_in_a_lab_each_proxy_serves_only_its_own",
-    "test_doctor.py::test_a_sound_lab_passes_for_a_person_and_for_the_operator",
-    "test_manual_examples_in_a_lab.py::test_gpus_and_pipelines",
     "test_finished_work.py::test_ten_restarts_of_the_coordinator[small]",
     "test_finished_work.py::test_something_else_fills_the_disk[large]",
     "test_finished_work.py::test_a_temporary_worker_finishes_its_upload",
     "test_invariants.py",
     "test_logs.py",
-    "test_recipes.py",
-    "test_disk_table.py::test_a_disk_fails_and_heals[one-storage-io-errors]",
     "test_worker_disk.py::test_only_a_task_that_needs_the_disk_runs_again[io-errors]",
     "test_worker_disk.py::test_what_a_repaired_disk_has_lost_reaches_no_result",
     "test_gpu_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
     "test_jobs_during_outages.py::test_a_worker_is_cut_off_for_more_than_the_wait",
-    "test_folder_snapshots.py",
-    "test_stored_projects.py::test_tasks_see_only_the_project_and_change_nothing_in_it",
+    "test_folder_snapshots.py::test_a_result_that_a_second_machine_cannot_store_is_reported",
+    "test_folder_snapshots.py::test_commands_give_the_same_files_as_on_a_shared_folder[person]",
+    "test_folder_snapshots.py::test_results_wait_for_their_machine_and_belong_to_their_owner",
+    "test_stored_projects.py::test_tasks_see_only_the_project_and_change_nothing_in_it[person]",
     "test_stored_projects.py::test_a_project_stays_private_and_outlives_its_worker",
     "test_stored_projects.py::test_a_file_that_a_task_only_opens_is_not_shared",
     "test_stored_projects.py::test_code_outside_a_project_is_sent",
@@ -88,20 +84,15 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_task_placement.py::test_a_hint_gives_a_machine_only_what_the_user_may_read",
     "test_executor_across_machines.py::test_a_colleague_reads_no_calls_and_can_submit_from_the_folder",
     "test_executor_across_machines.py::test_a_worker_is_killed_with_its_tasks[person-apart]",
-    "test_executor_across_machines.py::test_everyday_calls[person]",
-    "test_folder_snapshot_results.py::test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing",
     "test_folder_snapshot_results.py::test_results_that_wait_are_shown_and_outlive_their_job",
-    "test_folder_snapshot_results.py::test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_worker",
     "test_machine_configurations.py::test_a_head_node_with_two_networks",
     "test_machine_configurations.py::test_a_task_opens_its_amd_card_and_built_in_graphics_is_no_gpu",
     "test_machine_configurations.py::test_root_of_an_unprivileged_container_serves_people",
     "test_machine_configurations.py::test_steps_and_mpi_pass_a_firewall_that_opens_their_range",
-    "test_folder_snapshot_parity.py",
     "test_folder_snapshot_rounds.py::test_a_task_resumes_with_the_rows_and_commits_of_its_open_files",
     "test_second_machine.py::test_a_second_machine_in_two_commands[user]",
     "test_multi_user_cluster.py",
     "test_ssh_remotes.py::test_a_dangling_link_leads_to_data_on_the_remote",
-    "test_remote_submissions.py::test_the_page_on_remotes",
     "test_remote_submissions.py::test_a_stage_in_your_folder_runs_on_a_remote_and_stays_current",
     "test_remote_submissions.py::test_a_job_runs_on_a_remote_only_if_it_names_it",
     "test_remote_submissions.py::test_a_retry_and_a_resumed_job_keep_their_remote",
@@ -111,7 +102,8 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_slurm_steps.py::test_only_its_owner_enters_a_job_and_is_inside_its_limits",
     "test_slurm_steps.py::test_signals_reach_the_processes_that_they_are_for",
     "test_slurm_steps.py::test_mail_is_sent_as_the_user_without_the_name_in_its_header",
-    "test_rank_distribution.py",
+    "test_rank_distribution.py::test_a_requeued_job_is_divided_anew",
+    "test_rank_distribution.py::test_mpirun_starts_a_rank_on_each_core[openmpi]",
     "test_temporary_workers.py::test_a_worker_gives_its_tasks_back_and_leaves_nothing[scancel]",
 ];
 
@@ -120,7 +112,15 @@ pub const NEWEST_SDK_TESTS: &[&str] =
     &["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// Name prefixes of the files and tests in `tests/clients` that only the long run has.
-pub const LONG_CLIENT_TESTS: &[&str] = &[
+pub fn long_client_tests() -> impl Iterator<Item = &'static str> {
+    LONG_CLIENT_TESTS.iter().copied().chain(SLOW_CLIENT_TESTS.lines())
+}
+
+/// These tests need nothing special, but CI has time only for the quicker tests of their files.
+const SLOW_CLIENT_TESTS: &str = include_str!("../slow_client_tests.txt");
+
+/// These tests have a reason of their own.
+const LONG_CLIENT_TESTS: &[&str] = &[
     // These tests transfer gigabytes.
     "test_blob_large.py",
     "test_blob_others.py",
@@ -174,6 +174,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_demo.py::test_the_members_stop_if_the_demo_is_killed",
     // These counts depend on the machine's load.
     "test_task_costs.py::test_a_task_needs_no_more_hand_offs",
+    "test_task_costs.py::test_a_task_touches_no_more_files[files]",
+    "test_task_costs.py::test_a_task_touches_no_more_files[observed]",
     // This test starts sixteen clusters.
     "test_lost_files.py::test_a_random_chunk_costs_one_file",
     // These tests start thirty clusters and more than a hundred containers.
@@ -282,10 +284,23 @@ mod tests {
     #[test]
     fn each_client_test_of_the_short_suite_is_the_only_one_with_its_prefix() {
         for test in SHORT_CLIENT_TESTS {
-            let (file, name) = test.split_once("::").unwrap();
-            let function = name.split('[').next().unwrap();
-            let text = std::fs::read_to_string(root().join("tests/clients").join(file)).unwrap();
-            assert_eq!(text.matches(&format!("def {function}")).count(), 1, "{test}");
+            assert_eq!(count_functions(test), 1, "{test}");
         }
+    }
+
+    /// A renamed test would return to CI unnoticed.
+    #[test]
+    fn each_slow_client_test_exists() {
+        for test in SLOW_CLIENT_TESTS.lines() {
+            assert_ne!(count_functions(test), 0, "{test}");
+        }
+    }
+
+    /// How many functions of `tests/clients` a prefix selects.
+    fn count_functions(prefix: &str) -> usize {
+        let (file, name) = prefix.split_once("::").unwrap_or((prefix, "test_"));
+        let function = name.split('[').next().unwrap();
+        let text = std::fs::read_to_string(root().join("tests/clients").join(file)).unwrap();
+        text.matches(&format!("def {function}")).count()
     }
 }

@@ -44,9 +44,12 @@ fn a_large_file_goes_from_host_to_host() {
 /// Generates one test per bug, and a test that every bug is listed.
 macro_rules! found {
     ($($test:ident: $bug:ident in $first:literal..=$last:literal by $($invariant:literal)|+;)*) => {
-        $(#[test]
-        fn $test() {
-            check(Sabotage::$bug, $first..=$last, &[$($invariant),+]);
+        $(mod $test {
+            #[test]
+            #[ignore = "slow: runs in the long run"]
+            fn is_found_by_a_check() {
+                super::check(super::Sabotage::$bug, $first..=$last, &[$($invariant),+]);
+            }
         })*
 
         #[test]

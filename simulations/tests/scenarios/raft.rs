@@ -19,15 +19,21 @@ fn check(bug: Bug, known: u64, expected: &[&str]) {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn the_same_seed_is_the_same_clean_run() {
     let first = run(1);
     let second = run(1);
+    let other = run(2);
     assert_eq!(first, second);
-    assert_ne!(first.hash, run(2).hash);
+    assert_ne!(first.hash, other.hash);
+
+    for report in [first, other] {
+        assert!(report.is_clean(), "{report}");
+    }
 }
 
 #[test]
-fn without_a_bug_it_is_clean() {
+#[ignore = "slow: runs in the long run"]
+fn further_seeds_of_raft_are_clean() {
     for seed in 3..=8 {
         let report = run(seed);
         assert!(report.is_clean(), "{report}");
@@ -43,9 +49,12 @@ fn a_member_whose_startup_check_times_out_causes_no_election() {
 /// Generates one test per bug, and a test that every bug is listed.
 macro_rules! found {
     ($($test:ident: $bug:ident by seed $seed:literal and $($invariant:literal)|+;)*) => {
-        $(#[test]
-        fn $test() {
-            check(Bug::$bug, $seed, &[$($invariant),+]);
+        $(mod $test {
+            #[test]
+            #[ignore = "slow: runs in the long run"]
+            fn is_found_by_a_check() {
+                super::check(super::Bug::$bug, $seed, &[$($invariant),+]);
+            }
         })*
 
         #[test]
