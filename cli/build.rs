@@ -13,8 +13,8 @@ fn main() {
     SOURCES.iter().for_each(|path| println!("cargo::rerun-if-changed={path}"));
     println!("cargo::rustc-env=LOTE_BUILD={}", build_name());
 
-    // The loader would spend half of an unoptimised command's time on its 650 000 relocations, and
-    // the tests run tens of thousands of commands. Optimised builds keep their random addresses.
+    // The loader would apply 650 000 relocations whenever a test starts an unoptimised `lote`.
+    // Optimised builds keep their random addresses.
     let is = |name, expected| std::env::var(name).is_ok_and(|value| value == expected);
     if is("OPT_LEVEL", "0") && is("CARGO_CFG_TARGET_ENV", "gnu") {
         println!("cargo::rustc-link-arg-bins=-no-pie");

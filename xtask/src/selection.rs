@@ -62,6 +62,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_azure_names.py::test_the_command_keeps_its_exit_code_and_its_jobs_get_the_earlier_variables",
     "test_azure_names.py::test_a_client_without_tunnels_finds_the_linked_storage_and_only_its_own_key",
     "test_azure_names.py::test_in_a_lab_each_proxy_serves_only_its_own",
+    "test_manual_examples_in_a_lab.py::test_gpus_and_pipelines",
     "test_finished_work.py::test_ten_restarts_of_the_coordinator[small]",
     "test_finished_work.py::test_something_else_fills_the_disk[large]",
     "test_finished_work.py::test_a_temporary_worker_finishes_its_upload",
@@ -119,7 +120,7 @@ pub fn long_client_tests() -> impl Iterator<Item = &'static str> {
 /// These tests need nothing special, but CI has time only for the quicker tests of their files.
 const SLOW_CLIENT_TESTS: &str = include_str!("../slow_client_tests.txt");
 
-/// These tests have a reason of their own.
+/// The comment above each group says why CI leaves it out.
 const LONG_CLIENT_TESTS: &[&str] = &[
     // These tests transfer gigabytes.
     "test_blob_large.py",
@@ -251,7 +252,7 @@ const LONG_CLIENT_TESTS: &[&str] = &[
     "test_stored_snapshots.py::test_freeing_the_storage",
     // CI follows the same page in a lab.
     "test_manual_examples.py::test_a_pipeline_on_stored_files",
-    // A browser keeps a core busy. CI runs the console's other tests.
+    // A browser keeps a core busy. CI runs a few quicker tests of the console.
     "test_console.py",
     "test_console_applications.py",
     "test_console_copy.py",
